@@ -12,8 +12,10 @@ from support.callers import AWAITED
 from support.orders import insert, is_awaited, is_postgres, set_hook, ship, task_for
 
 from effectlog import EffectLog
-from effectlog.store.postgres.effect_transactions import OpenTransaction as PostgresTransaction
 from effectlog.store.postgres.store import PostgresStore
+from effectlog.store.postgres.user_transactions.effect_transactions import (
+    OpenTransaction as PostgresTransaction,
+)
 from effectlog.store.sqlite.transaction import OpenTransaction as SqliteTransaction
 
 if TYPE_CHECKING:

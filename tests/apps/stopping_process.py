@@ -19,11 +19,11 @@ from asyncpg import Record
 from paused_shop import charges, ends_at_once, may_return, one_at_a_time, posts, say, waits_at_a
 
 from effectlog import EffectLog
-from effectlog.store.postgres.commits import Transactions
+from effectlog.store.postgres.batch import Batch
+from effectlog.store.postgres.own_writes.durable_commit import Transactions
 from effectlog.store.postgres.pipeline import Pipeline
 from effectlog.store.postgres.schema import statements_for
 from effectlog.store.postgres.store import PostgresStore
-from effectlog.store.postgres.transaction import Batch
 
 URL, POINT, LEASE, PATIENCE = *sys.argv[1:3], *map(float, sys.argv[3:])
 NAMES, HOW = POINT.split(":")

@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 
 # Modules of tests whose folder is not among those that are run can't be imported there, and are passed over.
 _PRELOADED = ["pytest", "effectlog.cli", "effectlog.store.probe", "effectlog.store.postgres"]
-_PRELOADED += ["effectlog.store.postgres.commit_thread", "worker_app", "matrix_child", "killed_process"]
+_PRELOADED += ["effectlog.store.postgres.own_writes.commit_thread"]
+_PRELOADED += ["worker_app", "matrix_child", "killed_process"]
 
 
 @cache

@@ -19,7 +19,7 @@ from effectlog import (
     signal,
     sleep,
 )
-from effectlog.store.postgres.optimistic_commit import KnownRuns
+from effectlog.store.postgres.own_writes.optimistic_commit import KnownRuns
 from effectlog.testing import CountingDestination, crash_matrix
 from effectlog.testing.destinations import send as send_request
 

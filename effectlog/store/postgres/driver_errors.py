@@ -15,7 +15,6 @@ from effectlog.errors import StoreError, StoreRefused, StoreTrouble
 if TYPE_CHECKING:
     from effectlog.store.postgres_url import PostgresUrl
 
-
 # Serialization failure, deadlock, and cancellation by statement_timeout or pg_cancel_backend.
 # https://www.postgresql.org/docs/current/errcodes-appendix.html
 _CONFLICTS = frozenset({"40001", "40P01", "57014"})

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-
 EXIT_INTERVAL = 0.02
 """Seconds between checks of a process whose exit the kernel can't report."""
 _UNLOCKS_IN = 0.003

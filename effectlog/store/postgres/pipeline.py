@@ -20,8 +20,8 @@ from psycopg.adapt import AdaptersMap, Transformer
 from psycopg.types.array import register_all_arrays
 
 from effectlog.store.postgres.address import CONNECT_TIMEOUT, resolved
-from effectlog.store.postgres.commits import STANDBY_WAIT, WaitCancelledError
 from effectlog.store.postgres.connection import APPLICATION
+from effectlog.store.postgres.standby import STANDBY_WAIT, WaitCancelledError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

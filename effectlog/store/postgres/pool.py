@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 
     from effectlog.store.postgres_url import PostgresUrl
 
-
 TRIM_INTERVAL, _BUSY = 2.0, 8
 """A pool is quiet, and keeps only one connection, unless this many loans overlap within these seconds."""
 SHORT_WAIT, _FIRST_WAIT = 0.05, 0.5

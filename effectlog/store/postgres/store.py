@@ -17,10 +17,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from effectlog._base.validation import seconds
 from effectlog.errors import ConfigurationError, StoreClosed
 from effectlog.store.caller_transactions import refuse_awaited, without_waiting
-from effectlog.store.postgres import caller_transactions
 from effectlog.store.postgres import schema as postgres_schema
-from effectlog.store.postgres.after_commit import AfterCommit
-from effectlog.store.postgres.commits import Confirmation, Transactions, TransactionState
+from effectlog.store.postgres.batch import LEASE_CLOCK, Batch, SetAside, apply_batch
 from effectlog.store.postgres.connection import (
     SESSION_APPLICATION,
     Connection,
@@ -30,19 +28,21 @@ from effectlog.store.postgres.connection import (
     apart,
     connect,
 )
-from effectlog.store.postgres.contention import Applier
 from effectlog.store.postgres.database_identity import which_database
 from effectlog.store.postgres.driver_errors import refused, translated
 from effectlog.store.postgres.earlier_stores import first_connection, refuse_moved
-from effectlog.store.postgres.effect_transactions import EffectTransactions, LoopPools
 from effectlog.store.postgres.liveness import PostgresLiveness
 from effectlog.store.postgres.lookout import PostgresLookout
 from effectlog.store.postgres.news import Announcer, News
+from effectlog.store.postgres.own_writes.applier import Applier
+from effectlog.store.postgres.own_writes.durable_commit import Confirmation, Transactions, TransactionState
 from effectlog.store.postgres.pool import Pool
 from effectlog.store.postgres.schema import check_rights, claim_lock_key
 from effectlog.store.postgres.server_clock import ServerClock
 from effectlog.store.postgres.session import Session
-from effectlog.store.postgres.transaction import LEASE_CLOCK, Batch, SetAside, apply_batch
+from effectlog.store.postgres.user_transactions import caller_transactions
+from effectlog.store.postgres.user_transactions.after_commit import AfterCommit
+from effectlog.store.postgres.user_transactions.effect_transactions import EffectTransactions, LoopPools
 from effectlog.store.postgres_url import checked_schema, parse_url
 from effectlog.store.probe import DryRunStore
 from effectlog.store.sql import row_mapping
@@ -55,10 +55,13 @@ if TYPE_CHECKING:
 
     from effectlog.clock import Clock, Duration
     from effectlog.store import commands as c
-    from effectlog.store.postgres.blocking_pool import BlockingPool
-    from effectlog.store.postgres.commit_thread import CommitThread
     from effectlog.store.postgres.database_identity import Database
-    from effectlog.store.postgres.effect_transactions import BlockingTransaction, OpenTransaction
+    from effectlog.store.postgres.own_writes.commit_thread import CommitThread
+    from effectlog.store.postgres.user_transactions.blocking_pool import BlockingPool
+    from effectlog.store.postgres.user_transactions.effect_transactions import (
+        BlockingTransaction,
+        OpenTransaction,
+    )
     from effectlog.store.probe import DryRunTarget
     from effectlog.store.protocol import Apply
     from effectlog.store.rows import RunEnd, RunRow
@@ -242,7 +245,8 @@ class PostgresStore(SqlReads):
         if self._pooled or not self._writes or self._pool_size == 1:
             return None
         try:
-            from effectlog.store.postgres import commit_thread, pipeline  # noqa: PLC0415 - psycopg is heavy
+            from effectlog.store.postgres import pipeline  # noqa: PLC0415 - psycopg is heavy
+            from effectlog.store.postgres.own_writes import commit_thread  # noqa: PLC0415 - psycopg is heavy
         except ImportError:
             return None
         if not pipeline.is_fast():
@@ -491,7 +495,9 @@ class PostgresStore(SqlReads):
         """Return the pool for ``def`` effects, which is created on first use. Thread-safe."""
         self._check_usable()  # A forked child may have inherited the lock in the locked state.
         try:
-            from effectlog.store.postgres.blocking_pool import BlockingPool  # noqa: PLC0415 - heavy
+            from effectlog.store.postgres.user_transactions.blocking_pool import (  # noqa: PLC0415 - heavy
+                BlockingPool,
+            )
         except ImportError as error:
             raise ConfigurationError(
                 "a transactional effect that is declared with 'def' needs psycopg on PostgreSQL, and was not "

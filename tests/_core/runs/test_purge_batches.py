@@ -53,7 +53,7 @@ async def test_a_batch_on_sqlite_grows_only_after_a_quick_one(tmp_path, monkeypa
 
 
 async def test_a_worker_on_postgresql_does_not_wait_for_a_batch(postgres_database, monkeypatch):
-    from effectlog.store.postgres.transaction import Batch
+    from effectlog.store.postgres.batch import Batch
 
     begun, go_on, search = asyncio.Event(), asyncio.Event(), Batch.purgeable
     loop = asyncio.get_running_loop()

@@ -16,7 +16,8 @@ from support.ways import OnThread
 
 from effectlog import EffectLog, durable_task, effect
 from effectlog.store import commands as c
-from effectlog.store.postgres import commit_thread, commits, database_identity, pool, session
+from effectlog.store.postgres import database_identity, pool, session
+from effectlog.store.postgres.own_writes import commit_thread, durable_commit
 from effectlog.store.postgres.pipeline import Pipeline
 from effectlog.store.postgres.store import PostgresStore
 
@@ -126,7 +127,7 @@ async def test_a_read_passes_a_busy_commit_thread(postgres_database: str) -> Non
 async def test_writer_rows_are_replaced_and_still_tell_whether_a_commit_landed(
     way: type[PostgresStore], lose: str, postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in (commits, commit_thread):
+    for module in (durable_commit, commit_thread):
         monkeypatch.setattr(module, "COMMITS_PER_ROW", 4)
     proxy, seen = Proxy(postgres_database), set()
     async with proxy.running() as url, psql(postgres_database) as server:

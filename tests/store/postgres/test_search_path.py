@@ -20,8 +20,9 @@ import shop
 from support.postgres_commands import psql
 
 from effectlog import EffectLog, current_transaction, durable_task, effect
-from effectlog.store.postgres import caller_transactions, database_identity
+from effectlog.store.postgres import database_identity
 from effectlog.store.postgres.schema import statements_for
+from effectlog.store.postgres.user_transactions import caller_transactions
 from effectlog.store.sql.statements import early_migrations, migrations, statements
 
 if TYPE_CHECKING:

@@ -17,8 +17,8 @@ from support.orders import insert, order, orders, set_hook
 from support.postgres_commands import psql
 
 from effectlog import EffectLog, RunFailed, StoreError
-from effectlog.store.postgres import blocking_pool
 from effectlog.store.postgres.store import PostgresStore
+from effectlog.store.postgres.user_transactions import blocking_pool
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

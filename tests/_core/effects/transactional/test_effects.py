@@ -36,7 +36,9 @@ from effectlog import (
 )
 from effectlog.errors import StoreTrouble
 from effectlog.store import commands as c
-from effectlog.store.postgres.effect_transactions import OpenTransaction as PostgresTransaction
+from effectlog.store.postgres.user_transactions.effect_transactions import (
+    OpenTransaction as PostgresTransaction,
+)
 from effectlog.store.sqlite.transaction import OpenTransaction as SqliteTransaction
 
 if TYPE_CHECKING:

@@ -14,19 +14,11 @@ from support.orders import books, is_awaited, orders
 from support.postgres_commands import psql
 from support.proxy import Proxy
 
-from effectlog import (
-    EffectLog,
-    Retry,
-    RunFailed,
-    RunHeld,
-    current_transaction,
-    durable_task,
-    effect,
-)
+from effectlog import EffectLog, Retry, RunFailed, RunHeld, current_transaction, durable_task, effect
 from effectlog.store.caller_transactions import without_waiting
-from effectlog.store.postgres import caller_transactions
+from effectlog.store.postgres.batch import BlockedError, apply_batch
 from effectlog.store.postgres.store import PostgresStore
-from effectlog.store.postgres.transaction import BlockedError, apply_batch
+from effectlog.store.postgres.user_transactions import caller_transactions
 from effectlog.testing import run_matrix
 
 if TYPE_CHECKING:
@@ -180,7 +172,7 @@ async def test_a_transaction_without_a_timeout_still_ends(
     either_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in ("effect_transactions", "blocking_pool"):
-        monkeypatch.setattr(f"effectlog.store.postgres.{module}.LONGEST", 0.3)
+        monkeypatch.setattr(f"effectlog.store.postgres.user_transactions.{module}.LONGEST", 0.3)
     monkeypatch.setattr("effectlog._core.worker.outcome.LOSSES_OF_THE_STORE", 0)
     async with EffectLog(either_url) as log:
         with pytest.raises(RunFailed, match="TransactionLost"):

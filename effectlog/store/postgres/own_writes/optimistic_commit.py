@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from effectlog._base.model import RunState
 from effectlog.store import commands as c
-from effectlog.store.postgres.transaction import LEASE_CLOCK
+from effectlog.store.postgres.batch import LEASE_CLOCK
 from effectlog.store.rules.execute import execute, needs
 from effectlog.store.rules.rate_limits import batch_at_once
 from effectlog.store.sql.row_mapping import COLUMNS, effect_completion, effect_insert

@@ -14,10 +14,10 @@ import asyncpg  # type: ignore[import-untyped]
 
 from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store.caller_transactions import EndedByItselfError, without_waiting
-from effectlog.store.postgres.caller_transactions import borrow
-from effectlog.store.postgres.commits import noticed
 from effectlog.store.postgres.connection import abandon, time_limit
 from effectlog.store.postgres.driver_errors import is_lost, translated
+from effectlog.store.postgres.standby import noticed
+from effectlog.store.postgres.user_transactions.caller_transactions import borrow
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Mapping

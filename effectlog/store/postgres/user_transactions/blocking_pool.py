@@ -24,12 +24,12 @@ from effectlog._base.internals.forks import abandoned_in_child
 from effectlog.errors import StoreClosed
 from effectlog.store.caller_transactions import transaction_control_error
 from effectlog.store.postgres.address import CONNECT_TIMEOUT
-from effectlog.store.postgres.commits import STANDBY_WAIT, WaitCancelledError
 from effectlog.store.postgres.connection import EFFECT_APPLICATION, IDLE_LIFETIME
 from effectlog.store.postgres.driver_errors import is_crowded
-from effectlog.store.postgres.effect_transactions import LONGEST
 from effectlog.store.postgres.pipeline import is_alive, libpq_options
 from effectlog.store.postgres.pool import exhausted
+from effectlog.store.postgres.standby import STANDBY_WAIT, WaitCancelledError
+from effectlog.store.postgres.user_transactions.effect_transactions import LONGEST
 
 if TYPE_CHECKING:
     import asyncio

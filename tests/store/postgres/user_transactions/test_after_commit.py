@@ -25,9 +25,9 @@ from support.round_trips import RoundTrips
 from effectlog import EffectLog, StoreError
 from effectlog._base.model import MarkKind
 from effectlog.store import commands as c
-from effectlog.store.postgres import after_commit
 from effectlog.store.postgres.news import CHANGED
 from effectlog.store.postgres.store import PostgresStore
+from effectlog.store.postgres.user_transactions import after_commit
 from effectlog.store.protocol import RunFilter
 
 if TYPE_CHECKING:
@@ -218,7 +218,7 @@ async def test_a_key_holds_under_an_old_snapshot_a_former_name_and_a_savepoint(
 @contextlib.asynccontextmanager
 async def sender(url: str, how: str) -> AsyncIterator[str]:
     """Yield the id of a run that another process commits at the end of the block."""
-    tests = Path(__file__).parents[2]
+    tests = Path(__file__).parents[3]
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, tests / "apps" / "commit_and_leave.py", url, how),
         stdin=asyncio.subprocess.PIPE,

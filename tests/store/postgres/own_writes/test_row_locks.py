@@ -53,7 +53,9 @@ async def test_a_command_alone_waits_a_little_and_then_names_its_run(
             await do(store, start(held))
         assert caught.value.transient
         assert time.monotonic() - began > 0.2, "it gave up at once"
-        monkeypatch.setattr("effectlog.store.postgres.contention._BLOCKED_FOR", 30.0)  # For a late ROLLBACK.
+        monkeypatch.setattr(
+            "effectlog.store.postgres.own_writes.applier._BLOCKED_FOR", 30.0
+        )  # For a late ROLLBACK.
         waiting = asyncio.ensure_future(do(store, start(held)))
         await asyncio.sleep(0.05)
         await somebody.execute("ROLLBACK")

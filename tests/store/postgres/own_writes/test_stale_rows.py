@@ -13,7 +13,7 @@ from support.ways import stored_at_once
 
 from effectlog._base.model import AttemptOutcome, EffectState, RunState
 from effectlog.store import commands as c
-from effectlog.store.postgres.optimistic_commit import KnownRuns
+from effectlog.store.postgres.own_writes.optimistic_commit import KnownRuns
 from effectlog.store.rows import Question
 from effectlog.store.sql.statements import columns_in, statements
 from effectlog.testing.conformance import check_store

@@ -13,7 +13,7 @@ from support.postgres_commands import do, psql, running, start
 from support.stopping import stopping
 
 from effectlog import EffectLog, StoreError
-from effectlog.store.postgres.commits import KEEPS_A_RUN
+from effectlog.store.postgres.own_writes.durable_commit import KEEPS_A_RUN
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

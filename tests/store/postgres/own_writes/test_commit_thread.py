@@ -24,8 +24,9 @@ from effectlog import EffectLog, StoreError, durable_task, effect
 from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.store import postgres
-from effectlog.store.postgres import commit_thread, pipeline
-from effectlog.store.postgres.contention import Applier
+from effectlog.store.postgres import pipeline
+from effectlog.store.postgres.own_writes import commit_thread
+from effectlog.store.postgres.own_writes.applier import Applier
 from effectlog.store.postgres.pipeline import Pipeline, RejectedError, libpq_options
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.postgres_url import parse_url

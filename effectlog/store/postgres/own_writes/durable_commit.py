@@ -26,44 +26,16 @@ from effectlog.store.postgres.driver_errors import (
     is_lost,
     sqlstate,
 )
+from effectlog.store.postgres.standby import has_standby, noticed
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from effectlog.store.postgres.connection import Querying
     from effectlog.store.postgres.pool import Pool
 
 T = TypeVar("T")
 logger = logging.getLogger("effectlog")
-
-# --- Cancelled standby waits --------------------------------------------------------------------------------
-# If ``pg_cancel_backend`` interrupts the wait for the standby, the server reports success with a warning. The
-# transaction is then visible, but a failover could lose it, so the store treats its outcome as unknown.
-
-STANDBY_WAIT = "SyncRepWaitForLSN"
-"""The server function that emits the warning. The warning has no specific code, and its text is localized."""
-
-
-class WaitCancelledError(ConnectionError):
-    """The transaction committed on the primary, but may not have reached the standby."""
-
-
-@contextlib.contextmanager
-def noticed(connection: Connection) -> Iterator[list[WaitCancelledError]]:
-    """Collect an error for each commit of the block whose wait for the standby was cancelled."""
-    cancelled: list[WaitCancelledError] = []
-
-    def hear(_: object, message: Any) -> None:
-        if message.server_source_function == STANDBY_WAIT:
-            cancelled.append(WaitCancelledError(str(message)))
-
-    connection.add_log_listener(hear)
-    try:
-        yield cancelled
-    finally:
-        with contextlib.suppress(asyncpg.InterfaceError):  # The connection broke and is back in its pool.
-            connection.remove_log_listener(hear)
-
 
 # --- Transactions and retries -------------------------------------------------------------------------------
 # Just before COMMIT, each write transaction increments a counter in a *writer* row that it alone is using. If
@@ -371,12 +343,6 @@ def reports_stored_state(outcome: c.Outcome) -> bool:
     if isinstance(outcome, c.Refused):
         return outcome.reason is not c.Refusal.BUSY
     return isinstance(outcome, c.Created | c.EffectStored | c.RunMoved)
-
-
-async def has_standby(connection: Querying, sql: Mapping[str, str]) -> bool:
-    """Whether the server is currently configured to make commits wait for a standby."""
-    ((length,),) = await connection.fetch(sql["standby_names_length"])
-    return bool(length)
 
 
 class Confirmation:

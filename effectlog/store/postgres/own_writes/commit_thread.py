@@ -19,18 +19,18 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import without_waiting
-from effectlog.store.postgres.commits import COMMITS_PER_ROW
+from effectlog.store.postgres.batch import Batch, SetAside, news_of
 from effectlog.store.postgres.connection import IDLE_LIFETIME
 from effectlog.store.postgres.driver_errors import is_lost, sqlstate
+from effectlog.store.postgres.own_writes.durable_commit import COMMITS_PER_ROW
 from effectlog.store.postgres.pipeline import Pipeline, RejectedError, UnencodableError
 from effectlog.store.postgres.pool import SHORT_WAIT
-from effectlog.store.postgres.transaction import Batch, SetAside, news_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Mapping, Sequence
 
-    from effectlog.store.postgres.commits import Transactions, Writer
-    from effectlog.store.postgres.contention import Applier
+    from effectlog.store.postgres.own_writes.applier import Applier
+    from effectlog.store.postgres.own_writes.durable_commit import Transactions, Writer
     from effectlog.store.postgres.pool import Pool
     from effectlog.store.postgres.server_clock import ServerClock
     from effectlog.store.protocol import Apply
