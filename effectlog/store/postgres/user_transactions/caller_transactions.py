@@ -145,7 +145,7 @@ async def check_lent(
     except ConfigurationError as error:
         raise StoreError(
             f"{url.name}: psycopg reaches another database than asyncpg, so a transactional effect was not "
-            "called; unset PGHOSTADDR and PGSERVICE, which only psycopg reads",
+            "called; make sure that the URL's hosts, and any proxy or pooler, lead to only one database",
             transient=False,
         ) from error
 
