@@ -1,7 +1,9 @@
-"""How a store tells each worker of a fleet when to look for work. This is not part of the public protocol."""
+"""Tells each worker when to look for work, through a *lookout*. This is not part of the public protocol."""
 
 from __future__ import annotations
 
+import math
+import time
 from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from msgspec import Struct
@@ -10,7 +12,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from effectlog.store.commands import Claim
-    from effectlog.store.protocol import Due
+    from effectlog.store.protocol import Due, Store
+    from effectlog.store.rows import StoredRun
 
 
 class Claimant(Struct, frozen=True):
@@ -30,6 +33,7 @@ class Lookout(Protocol):
     """Tells one worker when to look for due and abandoned runs. Only ``due`` runs on the store's loop."""
 
     ready: bool
+    """Whether other workers rely on this one to take its turn."""
     due_from: float
     """The value for ``Claim.due_from``."""
 
@@ -44,7 +48,15 @@ class Lookout(Protocol):
         ...
 
     async def due(self, tasks: Sequence[str]) -> Due:
-        """Like ``Store.due``, but ``look_at`` replaces ``next_in``."""
+        """Like ``Store.due``, but ``look_at`` may replace ``next_in``."""
+        ...
+
+    def should_wake_parents(self, planned_at: float, /) -> bool:
+        """Whether to act on the next ``Due.to_wake``, which the worker planned for this monotonic time."""
+        ...
+
+    def should_poll_after(self, runs: Sequence[StoredRun], /) -> bool:
+        """Whether due runs may go unnoticed after a claim that took these and had room for more."""
         ...
 
     def claimed(self, claim: Claim, runs: int) -> None:
@@ -57,9 +69,34 @@ class Lookout(Protocol):
         """Leave all runs to others."""
 
 
+class AlwaysAlert:
+    """The lookout on a store whose workers don't take turns: every worker answers every change."""
+
+    ready = False
+    due_from = -math.inf
+    look_at = math.inf
+    alert = True
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    async def due(self, tasks: Sequence[str]) -> Due:
+        return await self._store.due(tasks)
+
+    def should_wake_parents(self, planned_at: float) -> bool:
+        return time.monotonic() >= planned_at  # Otherwise all workers would try it at every change.
+
+    def should_poll_after(self, _runs: Sequence[StoredRun]) -> bool:
+        return True
+
+    def claimed(self, claim: Claim, runs: int) -> None: ...
+    def set_ready(self, ready: bool) -> None: ...
+    def close(self) -> None: ...
+
+
 @runtime_checkable
 class TakesTurns(Protocol):
-    """A store that shares out the looking. On any other, every worker answers every change."""
+    """A store that shares out the looking. Any other gets ``AlwaysAlert``."""
 
     def lookout(self, worker: Claimant) -> Lookout:
         """Return a lookout for the worker. Thread-safe."""

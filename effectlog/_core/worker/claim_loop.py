@@ -3,7 +3,7 @@
 The claim loop runs on the worker's event loop. It polls when the store changes, when a run becomes due, and
 at short intervals. It never claims more than the worker's capacity, and every claimed run is executed.
 An enqueue on the same event loop may send the claim itself. Only one claim is in flight at a time.
-If the store has a lookout, that decides when to poll and when to check other owners.
+The worker's lookout (``store/turns.py``) may ask for further polls, and decides when to check other owners.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTroub
 from effectlog.store import commands as c
 from effectlog.store.protocol import Concurrent
 from effectlog.store.rules.claims import limited_names
-from effectlog.store.turns import Claimant, TakesTurns
+from effectlog.store.turns import AlwaysAlert, Claimant, Lookout, TakesTurns
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -132,18 +132,17 @@ class ClaimLoop:
         self._wake_at = 0.0
         """When to next check the runs that await other runs."""
         self._takeovers = Takeovers(runtime.engine, self.look_around)
-        self._lookout = None
         if isinstance(runtime.store, TakesTurns):
             owner = executor.owner
-            self._lookout = runtime.store.lookout(
+            self._lookout: Lookout = runtime.store.lookout(
                 Claimant(owner.id, owner.lease, tasks, self._rouse, self._alarm)
             )
         else:
+            self._lookout = AlwaysAlert(runtime.store)
             runtime.engine.changes.listen(self.poke)
             runtime.engine.changes.listen(self.look_around, others=True)
         self._running = self._loop.create_task(self._run())
-        if (lookout := self._lookout) is not None:
-            self._running.add_done_callback(lambda _: lookout.close())
+        self._running.add_done_callback(lambda _: self._lookout.close())
         runtime.engine.workers.add(self)
 
     @property
@@ -195,10 +194,6 @@ class ClaimLoop:
         self._alarmed = True
         self._rouse()
 
-    @property
-    def _look_at(self) -> float:
-        return math.inf if self._lookout is None else self._lookout.look_at
-
     async def _run(self) -> None:
         name = self._executor.owner.name
         pause = LIVENESS_INTERVAL
@@ -234,12 +229,12 @@ class ClaimLoop:
             self._claim_at = 0.0  # A claim stays due even if this round fails.
         taken_over, dead = await self._take_over(tasks)
         created, tick_at = await self._tick(tasks)
-        if created or taken_over or time.monotonic() >= min(self._claim_at, self._look_at):
+        if created or taken_over or time.monotonic() >= min(self._claim_at, self._lookout.look_at):
             self._claim_at = 0.0
             next_in = await self._claim(tasks)
             self._claim_at = time.monotonic() + min(IDLE_INTERVAL, next_in)
         await forget_owners(self._engine, dead)  # Its commits would delay the claim.
-        next_at = min(self._claim_at, self._look_at, tick_at)
+        next_at = min(self._claim_at, self._lookout.look_at, tick_at)
         if self._alert:
             owners_at = self._owners_at + LIVENESS_INTERVAL if self._watching else math.inf
             next_at = min(next_at, owners_at, self._leases_at)
@@ -249,7 +244,7 @@ class ClaimLoop:
 
     @property
     def _alert(self) -> bool:
-        return self._lookout is None or self._lookout.alert or self._alarmed
+        return self._lookout.alert or self._alarmed
 
     @property
     def _watching(self) -> bool:
@@ -312,8 +307,8 @@ class ClaimLoop:
             await self._await_claim()
             full = self._executor.room(self._concurrency) <= 0
             # A full worker that others rely on has to tell them of the runs that it leaves.
-            polls = (lookout is not None and lookout.ready) if full else not self._plenty
-            if polls := polls or time.monotonic() >= min(self._wake_at, self._look_at):
+            polls = lookout.ready if full else not self._plenty
+            if polls := polls or time.monotonic() >= min(self._wake_at, lookout.look_at):
                 due = await self._poll(list(tasks))
                 next_in = IDLE_INTERVAL if due.next_in is None else due.next_in
                 if not due.now:
@@ -332,30 +327,28 @@ class ClaimLoop:
             if not (runs := _runs_of(outcomes.result())) and polls:
                 break
             if not self._plenty:
-                # Only a claim of new runs surely leaves none behind. The lookout hears of later ones.
-                complete = lookout is not None and {run.row.attempt for run in runs} == {1}
-                next_in = IDLE_INTERVAL if complete else _NEXT_LOOK  # Start the claimed runs before a poll.
+                # Start the claimed runs before a poll.
+                next_in = _NEXT_LOOK if lookout.should_poll_after(runs) else IDLE_INTERVAL
                 break
-        if lookout is not None and self._executor.room(self._concurrency) > 0:
+        if self._executor.room(self._concurrency) > 0:
             lookout.set_ready(True)
         self.looked_at = self._engine.store.clock.wall()
         self.looked.set()
-        return min(next_in, self._look_at - time.monotonic())
+        return min(next_in, lookout.look_at - time.monotonic())
 
     async def _poll(self, names: list[str]) -> Due:
         """Ask whether runs are due. When it is time, first wake the runs whose awaited runs have ended."""
-        read = (self._lookout or self._engine.store).due
         while True:
-            wakes = self._lookout is not None or time.monotonic() >= self._wake_at
+            wakes = self._lookout.should_wake_parents(self._wake_at)
             if wakes:
                 self._wake_at = time.monotonic() + IDLE_INTERVAL
-            due = await self._engine.read(self._engine.outage.tracked_quick(read, names))
+            due = await self._engine.read(self._engine.outage.tracked_quick(self._lookout.due, names))
             if not wakes or self._stopping.is_set() or not await wake_parents(self._engine, due.to_wake):
                 break
             self._wake_at = 0.0  # More runs may need waking.
         if not due.now:
             self._plenty = self._plenty and self._poked
-        elif self._lookout is not None and self._executor.room(self._concurrency) <= 0:
+        elif self._executor.room(self._concurrency) <= 0:
             self._lookout.set_ready(False)
         return due
 
@@ -395,7 +388,7 @@ class ClaimLoop:
             if not (tasks := {name: one for name, one in tasks.items() if one.name not in left}):
                 return None
         owner, suspects = self._executor.owner, not self._executor.has_suspect
-        due_from = -math.inf if self._lookout is None else self._lookout.due_from
+        due_from = self._lookout.due_from
         limits = task_limits(tasks, self._cursors.of_task)
         return c.Claim(owner.id, owner.name, owner.lease, limits, limit, suspects, None, due_from)
 
@@ -428,8 +421,7 @@ class ClaimLoop:
             self._cursors.move(sent.outcomes.result()[0])
             self._shares = len(runs) <= 1
             self._plenty = len(runs) == sent.claim.limit
-            if self._lookout is not None:
-                self._lookout.claimed(sent.claim, len(runs))
+            self._lookout.claimed(sent.claim, len(runs))
 
     async def _await_claim(self) -> None:
         """Wait until the runs of the claim in flight have started. Raise the error of a failed claim."""

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from effectlog.store import commands as c
     from effectlog.store.postgres.liveness import PostgresLiveness
     from effectlog.store.postgres.news import Announcer
+    from effectlog.store.rows import StoredRun
     from effectlog.store.turns import Claimant
 
 POLL = 1.0
@@ -114,6 +115,13 @@ class PostgresLookout:
         if surveys:
             self._surveyed(began, *survey)
         return Due(bool(self._due_tasks), None, tuple(to_wake))
+
+    def should_wake_parents(self, _planned_at: float) -> bool:
+        return True  # The next poll may be a second away.
+
+    def should_poll_after(self, runs: Sequence[StoredRun]) -> bool:
+        # Only a claim of new runs surely leaves none behind. Later runs are announced.
+        return {run.row.attempt for run in runs} != {1}
 
     # --- Whose turn it is -----------------------------------------------------------------------------------
 
