@@ -11,10 +11,30 @@ trap 'rm -rf "$work"' EXIT
 PATH=$PATH:$work/uv/bin:$work/usr/bin
 touch "$work/report"
 
-# step NAME COMMAND...: a step that fails stops no other, so that one run shows every failure.
+# choose STEPS [NAME...]: run only the named ones of a script's steps, or all of them if none is named.
+choose() {
+    local name
+    chosen=$1
+    for name in "${@:2}"; do
+        is_chosen "$name" || { echo "there is no step '$name': choose from ${1// /, }" >&2; exit 2; }
+    done
+    [ $# = 1 ] || chosen=${*:2}
+}
+
+# is_chosen NAME...: whether any of these steps is to run.
+is_chosen() {
+    local name
+    for name; do
+        [[ " $chosen " != *" $name "* ]] || return 0
+    done
+    return 1
+}
+
+# step NAME COMMAND...: run it if it is chosen. A failure stops no other step, so that one run shows them all.
 # Steps may run side by side, so each prints its output when it has ended.
 step() {
     local began=$SECONDS outcome=ok
+    is_chosen "$1" || return 0
     ("${@:2}") >"$work/$1.log" 2>&1 & # In an `if` or before `||`, bash would ignore `set -e` inside it.
     wait $! || outcome=FAILED
     printf '\n== %s\n%s\n' "$1" "$(cat "$work/$1.log")"
@@ -26,20 +46,29 @@ report() {
     ! grep -q FAILED "$work/report"
 }
 
-# Debian's packages: a connection pooler, network namespaces as three hosts, a browser, strace to count syncs,
-# a broker for Celery and RQ, and systemd to check a unit file. Without root, install them yourself.
-install_tools() {
-    local package missing=()
+install_uv() {
     python3 -m venv --without-pip "$work/uv"
     python3 -m pip --python "$work/uv/bin/python" install --quiet uv
+}
+
+# from_debian [PACKAGE...]: install these, and apt's lists if it has none. Without root, do that yourself.
+from_debian() {
+    local package missing=()
     command -v apt-get >/dev/null || return 0
-    for package in pgbouncer iproute2 util-linux chromium strace redis-server systemd; do
+    for package; do
         dpkg -s "$package" >/dev/null 2>&1 || missing+=("$package")
     done
     if [ "$(id -u)" = 0 ] && { [ ${#missing[@]} -gt 0 ] || ! apt-cache show prometheus >/dev/null 2>&1; }; then
         apt-get update -qq
         DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "${missing[@]}" >/dev/null
     fi
+}
+
+# What the whole suite needs: a connection pooler, network namespaces as three hosts, a browser, strace to
+# count syncs, a broker for Celery and RQ, and systemd to check a unit file.
+install_tools() {
+    command -v apt-get >/dev/null || return 0
+    from_debian pgbouncer iproute2 util-linux chromium strace redis-server systemd
     # promtool tries the alerts of the deployment page. Its package would start a server, so it is only unpacked.
     command -v promtool >/dev/null || (cd "$work" && apt-get download -qq prometheus && dpkg -x prometheus_*.deb .)
 }
