@@ -102,6 +102,8 @@ def pytest_configure(config: pytest.Config) -> None:
     if not config.option.markexpr:
         named = config.args_source is pytest.Config.ArgsSource.ARGS or config.option.keyword
         config.option.markexpr = "not long" if named else "core"
+    if os.environ.get(LANE) and config.option.durations is None:
+        config.option.durations = 10  # Set here, because CI runs README's commands word for word.
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
