@@ -74,7 +74,10 @@ ONLY_IN = {
     "wrapt": ("effectlog._core.decorators", "effectlog._core.clients.stripe_sdk", "effectlog.django"),
     "opentelemetry": "effectlog._core.telemetry",
 }
-STRANGERS = (("store.sqlite", "store.postgres"),)
+STRANGERS = (
+    ("store.sqlite", "store.postgres"),
+    ("store.postgres.own_writes", "store.postgres.user_transactions"),
+)
 """Rooms of one floor that never know each other."""
 PURE = (
     "effectlog._core.effects.doubt_policy",

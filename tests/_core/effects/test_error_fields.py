@@ -25,6 +25,7 @@ from effectlog import (
     durable_task,
     effect,
 )
+from effectlog._core.effects.after_error import without_advice
 from effectlog.codec import JsonCodec
 
 if TYPE_CHECKING:
@@ -225,6 +226,8 @@ async def test_a_doubt_whose_cause_is_final_names_the_cure(log: EffectLog) -> No
         await log.run(order)
     (doubt,) = await log.list_doubts()
     assert "caused_by(Declined)" in doubt.effect.error.message
+    record = await (await log.get_run(doubt.run_id)).record()
+    assert without_advice(doubt.effect.error) == record.attempts[0].error.message
 
 
 @pytest.mark.parametrize("given", [(), ("CardError",), (Declined(),)])

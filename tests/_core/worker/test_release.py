@@ -457,7 +457,7 @@ async def test_a_release_until_later_lets_go_of_the_lock_that_a_request_needs(
 ) -> None:
     monkeypatch.setattr(concurrent_work, "LONGEST_REQUEST", 0.1)
     # After a stall of the process, the request would look stuck so early that the run is parked instead.
-    monkeypatch.setattr("effectlog._core.effects.doubt.PARK_AFTER", 2 * BusyError.retry_after)
+    monkeypatch.setattr("effectlog._core.effects.settle_doubt.PARK_AFTER", 2 * BusyError.retry_after)
     both = beside_one_that_needs_its_lock(is_in_flight_already)
     async with log.worker(tasks=[both]):
         run = await log.enqueue(both)
