@@ -322,7 +322,7 @@ class AgentRun:
                 )
 
 
-def _refusal_text(attempt: Attempt, key: str, error: BaseException) -> str | None:
+def _refusal_text(attempt: Attempt, key: str, error: BaseException) -> str | None:  # noqa: PLR0911
     """Return what the model hears of the error, or None if it must not hear of it."""
     if isinstance(error, EffectRejected):
         if error.expired:

@@ -258,7 +258,7 @@ class _Operation:
                 return ModelResponse([TextPart(as_text(value))])  # It comes from a person.
             return self.operation.result_codec.load(value)
 
-    async def _call_tool(self, attempt: Attempt, call: ToolCallPart, params: Any) -> Any:
+    async def _call_tool(self, attempt: Attempt, call: ToolCallPart, params: Any) -> Any:  # noqa: C901
         tool = getattr(params, "tool", None)
         definition: ToolDefinition = params.tool_def if tool is None else tool.tool_def
         schema = None

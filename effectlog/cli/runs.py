@@ -299,7 +299,7 @@ def _check_selection(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilt
     print_parsed_times(as_json=cli.as_json)
 
 
-def _apply_to_runs(
+def _apply_to_runs(  # noqa: C901
     cli: Invocation,
     action: Callable[[EffectLog, str], Awaitable[str]],
     verb: str,

@@ -111,7 +111,7 @@ logger = logging.getLogger("effectlog")
 @codec_option
 @partial(store_option, required=False)
 @click.pass_context
-def worker(
+def worker(  # noqa: C901
     ctx: click.Context,
     /,
     modules: tuple[str, ...],

@@ -425,7 +425,7 @@ def _problem(row: Any, fresh: Any, *, given: bool) -> str:
     return ""
 
 
-def _is_saved(field: Any, row: Any, fresh: Any) -> bool:
+def _is_saved(field: Any, row: Any, fresh: Any) -> bool:  # noqa: PLR0911
     """Whether saving the field's value would store what the database has."""
     mine, saved = getattr(row, field.attname), getattr(fresh, field.attname)
     if getattr(field, "auto_now", False) or getattr(field, "generated", False):

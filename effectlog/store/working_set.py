@@ -129,7 +129,7 @@ class WorkingSet(Struct):
     _indexed: int = 0
     """How many of the effects are in ``_by_run``."""
 
-    def pending(self) -> Iterator[tuple[str, Sequence[Any]]]:
+    def pending(self) -> Iterator[tuple[str, Sequence[Any]]]:  # noqa: C901, PLR0912
         """Yield the pending writes as (statement name, rows), in the order in which they must be executed.
 
         Run keys come first, so that a lost race for a key is detected before any other write. Effects

@@ -77,7 +77,7 @@ async def one_run(request: Request) -> Response:
     )
 
 
-async def _why_it_waits(log: RunService, run: RunRecord) -> str:
+async def _why_it_waits(log: RunService, run: RunRecord) -> str:  # noqa: PLR0911
     """Explain why no worker is executing the run. Return an empty string if it is running or has ended."""
     if run.state is RunState.WAITING and run.waiting is not None:
         text = f"It waits for {await wait_of(log, run)}. No worker executes it meanwhile."

@@ -47,7 +47,7 @@ _LIMITS = {
 """The response for each value of an error's field ``limit``."""
 
 
-def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | None = None) -> None:
+def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | None = None) -> None:  # noqa: C901
     """Make the application answer the errors of ``IdempotencyKey`` and ``once`` with problem+json.
 
     The statuses are 400 (no valid key), 422 (other arguments under the key), 409 (under way), 202 (held),
@@ -171,7 +171,7 @@ class _Innermost(_Outermost):
         return _problem(*_LIMITS[limit])
 
 
-def _not_done(error: BaseException) -> JSONResponse:
+def _not_done(error: BaseException) -> JSONResponse:  # noqa: PLR0911
     """Never quote effectlog's messages, because they name stores, effect keys and other callers' runs."""
     match error:
         case BadKeyError():

@@ -152,7 +152,7 @@ def _sent_at(headers: Mapping[str, str]) -> float:
     return time.time()
 
 
-def _seconds(given: Any, now: float) -> float:
+def _seconds(given: Any, now: float) -> float:  # noqa: PLR0911
     match given:
         case bool() | None:
             return 0.0

@@ -58,7 +58,7 @@ logger = logging.getLogger("effectlog")
 class Call(CallState):
     """The steps of one effect call: read the journal, send a request, and handle the outcome."""
 
-    async def run(self) -> Any:
+    async def run(self) -> Any:  # noqa: C901 - the protocol stands in one piece
         """Return the effect's result. Raises NeedsDecision if a person must resolve a doubt first.
 
         The record may change whenever the call waits, so each ``continue`` reads the journal again.

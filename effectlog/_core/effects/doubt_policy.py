@@ -79,7 +79,7 @@ def horizon_left(effect: EffectRow, destination: Destination | None, clock: Cloc
     return horizon.total_seconds() - age(effect.first_request, clock)
 
 
-def decide(effect: EffectRow, spec: EffectSpec, clock: Clock, *, settle_left: float) -> Decision:
+def decide(effect: EffectRow, spec: EffectSpec, clock: Clock, *, settle_left: float) -> Decision:  # noqa: PLR0911
     """Choose the action for an effect in doubt, following its policy as far as the contract allows.
 
     ``settle_left`` is the seconds until an earlier owner's request must be visible at the destination.

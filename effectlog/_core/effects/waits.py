@@ -226,7 +226,7 @@ class _SignalWait:
             timer = _learn(self._attempt, await Commit(self._attempt, wanted))
         self._end = timer.end
 
-    async def _decided(self) -> tuple[bool, Any]:
+    async def _decided(self) -> tuple[bool, Any]:  # noqa: PLR0911
         """Return (finished, value). The value is the signal's, or None if the deadline passed first."""
         deadline = self._call.deadline
         signal = self._marks.rows.get((MarkKind.SIGNAL, self._call.key))

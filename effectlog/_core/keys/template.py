@@ -250,7 +250,7 @@ def _is_plain(value: Any) -> bool:
     return type(value) in _STABLE or isinstance(value, Enum)
 
 
-def _unstable(value: Any, as_text: Callable[[Any], str], *, in_object: bool = False) -> str | None:
+def _unstable(value: Any, as_text: Callable[[Any], str], *, in_object: bool = False) -> str | None:  # noqa: PLR0911
     """Return why the value's text may differ between processes, or None if no reason is detected."""
     cls = type(value)
     if cls in _STABLE or isinstance(value, Enum):

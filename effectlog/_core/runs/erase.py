@@ -79,7 +79,7 @@ class Plan:
         return Erasure(erased, dict(self.skipped), self.left, self.missing, residue)
 
 
-async def plan_erasure(
+async def plan_erasure(  # noqa: C901
     log: RunService, run_ids: Sequence[str], correlation_id: str | None = None, keep_keys: float = math.inf
 ) -> Plan:
     """Find what ``erase`` would do. Raises ConfigurationError for a mistyped id, or an unfit store."""

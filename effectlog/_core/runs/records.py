@@ -199,7 +199,7 @@ def codec_warning(run: StoredRun, codec: Codec) -> str | None:
 # Conversion never fails: unsupported values become readable strings. The output is never decoded again.
 
 
-def jsonable(value: Any) -> Any:
+def jsonable(value: Any) -> Any:  # noqa: PLR0911
     """Convert a value to JSON types. Records become objects, and aware datetimes become ISO 8601 in UTC."""
     match value:
         case None | bool():
@@ -248,7 +248,7 @@ def _stored_fields(value: Unreadable) -> Any:
         return {"unreadable": value.reason, "stored": value.stored}
 
 
-def _untagged(stored: Any) -> Any:
+def _untagged(stored: Any) -> Any:  # noqa: PLR0911
     match stored:
         case {"!": "dict" | "counter" | "ordereddict" | "defaultdict", "v": list(pairs)}:
             return {_json_key(_untagged(key)): _untagged(item) for key, item in pairs}

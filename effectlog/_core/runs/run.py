@@ -181,7 +181,7 @@ class Run(Generic[R_co]):
             )
         return cast("R_co", value)
 
-    def _outcome(self, end: RunEnd) -> R_co:
+    def _outcome(self, end: RunEnd) -> R_co:  # noqa: C901
         if end.purged:
             raise self._key.error(self.id, *end.purged)
         if end.state is RunState.SUCCEEDED:

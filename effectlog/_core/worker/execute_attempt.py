@@ -126,7 +126,8 @@ class AttemptExecutor:
             sent_keys.check_next_attempt(self.attempt)
         return await self._record(command)
 
-    async def _attempted(self) -> c.EndAttempt | None:
+    async def _attempted(self) -> c.EndAttempt | None:  # noqa: PLR0911
+        """Return the attempt's end. Execute the body only if this process can and may continue the run."""
         attempt = self.attempt
         if attempt.run.damage is not None:
             return damaged(attempt, attempt.run.damage)
@@ -152,7 +153,11 @@ class AttemptExecutor:
             )
         if has_crashed_too_often(attempt.task.retry, attempt.run):
             return crashed_too_often(attempt)
-        began = time.monotonic()
+        return end_of(attempt, await self._until_over(args, kwargs, values))
+
+    async def _until_over(self, args: tuple[Any, ...], kwargs: dict[str, Any], values: Carried) -> BodyResult:
+        """Execute the body, stop the attempt, and wait for the calls that the body has left in flight."""
+        attempt, began = self.attempt, time.monotonic()
         waiting = first_caller.expected(attempt)
         body = await self._execute(args, kwargs, values)
         self._error = body.error
@@ -171,7 +176,7 @@ class AttemptExecutor:
         await self._until_quiet()
         if body.error is None and attempt.body_is_over:
             report_unused_work(attempt, body.value)
-        return end_of(attempt, body)
+        return body
 
     async def _execute(self, args: tuple[Any, ...], kwargs: dict[str, Any], values: Carried) -> BodyResult:
         if self.attempt.stop is not None:

@@ -104,7 +104,7 @@ class BodyResult(Struct, frozen=True):
     disturbed: bool = False
 
 
-def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:
+def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:  # noqa: C901, PLR0911, PLR0912
     """Return the command that ends this attempt, or None if the attempt has lost its run.
 
     The order of the cases matters: the first ones hold even if the body has returned a result.
@@ -231,7 +231,7 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
     return end
 
 
-def _end_by_error(attempt: Attempt, error: BaseException) -> c.EndAttempt:
+def _end_by_error(attempt: Attempt, error: BaseException) -> c.EndAttempt:  # noqa: PLR0911
     if all(isinstance(leaf, CodecUnavailable) for leaf in leaves(error)):
         return _without_codec(attempt, error)  # An effect's function used the log.
     if all(isinstance(leaf, StoreError) and attempt.engine.owns_error(leaf) for leaf in leaves(error)):

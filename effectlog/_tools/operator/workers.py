@@ -145,7 +145,7 @@ class SlotUsage:
     def key_is_full(self, run: StoredSummary) -> bool:
         return self.per_key is not None and max(run.key_busy, run.key_running) >= self.per_key
 
-    def awaited(self, *, key_busy: bool = False, crashes: int = 0, short: Callable[[str], str] = str) -> str:
+    def awaited(self, *, key_busy: bool = False, crashes: int = 0, short: Callable[[str], str] = str) -> str:  # noqa: PLR0911
         """Explain why a due run has not started, or return "" if a slot is free and it is about to start."""
         if self.queue:
             return f"waits for {worker_of(self.queue)}"

@@ -77,7 +77,7 @@ def is_lost(error: BaseException) -> bool:
     return isinstance(error, broken) or _is_psycopgs_loss(error)
 
 
-def translated(error: BaseException, url: PostgresUrl) -> StoreError:
+def translated(error: BaseException, url: PostgresUrl) -> StoreError:  # noqa: C901, PLR0911
     """Convert a driver error to a StoreError, which is ``transient`` if a retry may succeed."""
     if isinstance(error, StoreError):
         return error

@@ -37,7 +37,7 @@ def is_unapproved(working_set: WorkingSet, command: c.StartEffect, effect: Effec
     return needed and stands is not ApprovalStatus.FREE
 
 
-def ask(working_set: WorkingSet, command: c.Ask) -> c.Outcome:
+def ask(working_set: WorkingSet, command: c.Ask) -> c.Outcome:  # noqa: PLR0911
     """Record a question or return the open one. Return ``Done`` if the request may already begin.
 
     If only a shown value has changed, such as a row's field, a new question replaces the last one.
@@ -169,7 +169,7 @@ class ApprovalStatus(Enum):
     """The question expired unanswered, and the expiry is not recorded yet."""
 
 
-def standing(
+def standing(  # noqa: PLR0911
     working_set: WorkingSet, run_id: str, key: str, effect: EffectRow | None
 ) -> tuple[ApprovalStatus, MarkRow | None]:
     """Return the approval status and the newest question's mark, or the answer's mark after a rejection.

@@ -49,7 +49,7 @@ LOOK_AGAIN_PREFIX = "again:"
 """The key prefix of a mark that requests a new look-up. The effect's row version and key follow it."""
 
 
-def start(working_set: WorkingSet, command: c.StartEffect) -> c.Outcome:
+def start(working_set: WorkingSet, command: c.StartEffect) -> c.Outcome:  # noqa: C901
     """Record that a request is starting. The record is written before the request is sent.
 
     Nothing is sent if the command is refused:
@@ -170,7 +170,7 @@ def _already_recorded(effect: EffectRow, command: c.FinishEffect) -> bool:
             return True
 
 
-def _record(
+def _record(  # noqa: C901
     working_set: WorkingSet, effect: EffectRow, command: c.FinishEffect, *, timely: bool, contested: bool
 ) -> bool:
     # If a later attempt has sent a request, this failure is only evidence. It says nothing about the later

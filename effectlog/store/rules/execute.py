@@ -61,7 +61,7 @@ def execute(working_set: WorkingSet, command: c.Command) -> c.Outcome:
     return rule(working_set, command)
 
 
-def needs(commands: Iterable[c.Command]) -> RowsNeeded:  # noqa: PLR0915 - a case for each command
+def needs(commands: Iterable[c.Command]) -> RowsNeeded:  # noqa: C901, PLR0912, PLR0915
     """Return the rows that these commands read or change. The store finds a claim's candidates itself."""
     found = RowsNeeded()
     for command in commands:

@@ -130,7 +130,7 @@ def note_trace(working_set: WorkingSet, command: c.NoteTrace) -> c.Outcome:
     return c.Done()
 
 
-def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:
+def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:  # noqa: C901
     """End the attempt and decide the run's next state. ``command.state`` is the state the caller requests.
 
     - Effects that have a late outcome are settled first, so they are no longer in doubt.

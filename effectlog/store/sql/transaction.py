@@ -68,7 +68,7 @@ class SqlBatch(ABC):
                     outcomes[at] = replace(outcome, end=ends.get(outcome.run_ids[0]))
         return outcomes
 
-    async def _perform(self, command: c.Command) -> c.Outcome:
+    async def _perform(self, command: c.Command) -> c.Outcome:  # noqa: C901, PLR0912
         now = self.working_set.now
         match command:
             case c.CreateRuns(wants_end=True):
@@ -104,7 +104,7 @@ class SqlBatch(ABC):
                 return execute(self.working_set, command)
         return c.Done()
 
-    async def load(self, wanted: RowsNeeded) -> None:
+    async def load(self, wanted: RowsNeeded) -> None:  # noqa: C901
         """Load the wanted rows. In a dialect with row locks, the order of these steps is the lock order."""
         working_set = self.working_set
         await self.load_runs(wanted)

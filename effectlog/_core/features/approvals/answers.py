@@ -129,7 +129,7 @@ def _state_after(command: c.AnswerQuestion, outcome: c.Outcome) -> RunState:
     )
 
 
-def _why(command: c.AnswerQuestion, refused: c.Refused) -> str:
+def _why(command: c.AnswerQuestion, refused: c.Refused) -> str:  # noqa: PLR0911
     mark, show = refused.mark, f"'effectlog show {command.run_id}'"
     match refused.reason:
         case c.Refusal.CONFLICT if mark is not None:

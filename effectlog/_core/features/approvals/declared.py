@@ -196,7 +196,7 @@ def _whole_text(value: Any) -> str | None:
         return None
 
 
-def _text(value: Any, shown: Callable[[Any], str] = repr) -> str:
+def _text(value: Any, shown: Callable[[Any], str] = repr) -> str:  # noqa: PLR0911
     """Format a value. ``shown`` is the function Python would print it with: ``repr`` for nested values."""
     cls = type(value)
     if isinstance(value, str):

@@ -274,7 +274,7 @@ def _stop_once(attempt: Attempt, effect: EffectRow, error: Exception) -> None:
     ) from error
 
 
-def _call_for(
+def _call_for(  # noqa: C901, PLR0911
     attempt: Attempt,
     effect: EffectRow,
     stored: Undoable | None,

@@ -76,7 +76,7 @@ class Applier:
         self._announcer = announcer
         self._stalled = Stalled(commits)
 
-    async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
+    async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:  # noqa: C901, PLR0912
         outcomes = await self._apply_known(commands)
         if outcomes is not None:
             return outcomes

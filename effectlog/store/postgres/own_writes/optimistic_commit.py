@@ -98,7 +98,7 @@ class KnownRuns:
             while len(self._runs) > LIMIT:
                 del self._runs[next(iter(self._runs))]
 
-    def decide(self, commands: Sequence[c.Command]) -> Decided | None:
+    def decide(self, commands: Sequence[c.Command]) -> Decided | None:  # noqa: PLR0911
         """Evaluate a batch on cached rows. Return None if they don't suffice or a command is refused.
 
         The batch's runs leave the cache until ``keep`` restores them, because the commit may still fail.
