@@ -14,16 +14,13 @@ import sys
 import tempfile
 from pathlib import Path
 from statistics import median
-from typing import TYPE_CHECKING
 
 from benchmarks.failure_window.server import server
+from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.place import Place
 from benchmarks.throughput.timing import Stopwatch
 from benchmarks.throughput.work import few
 from effectlog import EffectLog, current_log, durable_task, join
-
-if TYPE_CHECKING:
-    from benchmarks.throughput.figures import Rate
 
 CHILDREN = 2
 

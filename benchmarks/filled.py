@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import sqlite3
 import time
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING
 from uuid import uuid4
 
 import asyncpg
 
 from effectlog import EffectLog
 from tests.support.postgres_server import database_url
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
 
 # A tenth has not succeeded: it failed of ten causes, is held, or is due. Both dialects read these texts.
 STATE = """

@@ -13,10 +13,10 @@ import asyncio
 import statistics
 import sys
 import time
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING
 
 from benchmarks.failure_window.server import server
 from benchmarks.filled import on_postgres, on_sqlite
@@ -26,10 +26,6 @@ from effectlog._tools.doctor.examination import examine
 from effectlog.store import commands as c
 from effectlog.store.from_url import resolve_store
 from tests.support.postgres_commands import claim, create, do, finish, new_run, start
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
 
 RUNS = 1_100_000
 """A tenth has not ended."""

@@ -49,28 +49,6 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from effectlog._base import environment_log as _environment_log
-from effectlog._base.model import (
-    Answered,
-    Applied,
-    AttemptOutcome,
-    AttemptRecord,
-    DoubtChoice,
-    DoubtRecord,
-    EffectRecord,
-    EffectState,
-    ErrorInfo,
-    LimitRecord,
-    MarkKind,
-    MarkRecord,
-    NotApplied,
-    QuestionRecord,
-    RunRecord,
-    RunState,
-    RunSummary,
-    ScheduleRecord,
-    Unknown,
-    Waiting,
-)
 from effectlog._base.version import __version__ as __version__
 from effectlog._compat.earlier_paths import EarlierPaths
 from effectlog.errors import (
@@ -110,6 +88,28 @@ from effectlog.errors import (
 if TYPE_CHECKING:
     from effectlog._base.caused_by import caused_by as caused_by
     from effectlog._base.contract import Destination, Rate
+    from effectlog._base.model import (
+        Answered,
+        Applied,
+        AttemptOutcome,
+        AttemptRecord,
+        DoubtChoice,
+        DoubtRecord,
+        EffectRecord,
+        EffectState,
+        ErrorInfo,
+        LimitRecord,
+        MarkKind,
+        MarkRecord,
+        NotApplied,
+        QuestionRecord,
+        RunRecord,
+        RunState,
+        RunSummary,
+        ScheduleRecord,
+        Unknown,
+        Waiting,
+    )
     from effectlog._base.retry import Retry
     from effectlog._core.carried import carry as carry
     from effectlog._core.context import CurrentAttempt, current_attempt, current_transaction, operation_id
@@ -124,19 +124,39 @@ if TYPE_CHECKING:
     from effectlog.log import EffectLog, current_log
 
 _LATER = {
+    "Answered": "_base.model",
+    "Applied": "_base.model",
+    "AttemptOutcome": "_base.model",
+    "AttemptRecord": "_base.model",
     "BlockingSignal": "_core.decorators.waits",
     "BlockingWithin": "_core.runs.within",
     "Codec": "codec",
     "CurrentAttempt": "_core.context",
     "Destination": "_base.contract",
+    "DoubtChoice": "_base.model",
+    "DoubtRecord": "_base.model",
     "EffectLog": "log",
+    "EffectRecord": "_base.model",
+    "EffectState": "_base.model",
     "Erasure": "_core.runs.erase",
+    "ErrorInfo": "_base.model",
     "JsonCodec": "codec",
+    "LimitRecord": "_base.model",
+    "MarkKind": "_base.model",
+    "MarkRecord": "_base.model",
+    "NotApplied": "_base.model",
+    "QuestionRecord": "_base.model",
     "Rate": "_base.contract",
     "Retry": "_base.retry",
     "Run": "_core.runs.run",
+    "RunRecord": "_base.model",
+    "RunState": "_base.model",
+    "RunSummary": "_base.model",
+    "ScheduleRecord": "_base.model",
     "Signal": "_core.decorators.waits",
     "Task": "_core.decorators.task",
+    "Unknown": "_base.model",
+    "Waiting": "_base.model",
     "Within": "_core.runs.within",
     "Worker": "_core.worker.worker",
     "carry": "_core.carried",
@@ -239,10 +259,10 @@ __all__ = [
     "sleep_until",
 ]
 
-# Make tracebacks, stored errors and stored values show the public import path, not the defining module.
+# Make tracebacks and stored errors show the public import path, not the defining module.
 for _name in __all__:
     _public = globals().get(_name)
-    if isinstance(_public, type) and _public.__module__ in {"effectlog.errors", "effectlog._base.model"}:
+    if isinstance(_public, type) and _public.__module__ == "effectlog.errors":
         _public.__module__ = __name__
 del _name, _public
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, TypeVar
 
 from effectlog._core.context import attempt_or_none
@@ -9,9 +10,7 @@ from effectlog._core.decorators.waits import sleep_blocking as sleep
 from effectlog._core.decorators.waits import sleep_until_blocking as sleep_until
 from effectlog.errors import EffectLogError
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
+if TYPE_CHECKING:  # A module that only declares tasks doesn't load the worker.
     from effectlog._core.sync import SyncRun
 
 R = TypeVar("R")

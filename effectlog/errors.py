@@ -33,13 +33,11 @@ There are two hierarchies, so that ``except Exception`` in user code cannot swal
 These classes depend on no other effectlog code. Pickling an exception preserves its fields.
 """
 
-from __future__ import annotations
+# Annotations are evaluated here: pydantic and ``get_type_hints`` would look for their names in ``effectlog``.
 
+from datetime import timedelta
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Literal
-
-if TYPE_CHECKING:
-    from datetime import timedelta
+from typing import Any, Literal
 
 
 def _rebuild(cls: type[BaseException], message: str, fields: dict[str, Any]) -> BaseException:

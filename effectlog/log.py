@@ -9,23 +9,38 @@ import os
 import socket
 import uuid
 import weakref
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, aclosing
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, cast, overload
+from types import TracebackType
+from typing import Any, Literal, ParamSpec, TypeVar, Unpack, cast, overload
 
 from effectlog._base import environment_log
+from effectlog._base.contract import Destination
 from effectlog._base.internals.callers import waiting_at, waiting_line
-from effectlog._base.model import RunState
+from effectlog._base.model import (
+    Applied,
+    DoubtRecord,
+    LimitRecord,
+    NotApplied,
+    QuestionRecord,
+    RunRecord,
+    RunState,
+    RunSummary,
+    ScheduleRecord,
+)
 from effectlog._base.user_warnings import warn, warn_caller
 from effectlog._base.validation import check_name, decode_cursor, seconds, whole
 from effectlog._core import telemetry
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_loop
 from effectlog._core.attempt.concurrent_work import signals_last
 from effectlog._core.context import attempt_or_none, derived_key, derived_keys, log_for_once, open_logs
 from effectlog._core.decorators.registry import checked_queues, registered
-from effectlog._core.decorators.task import argument_fingerprints, bound, options_of, spec_of, with_key
+from effectlog._core.decorators.spec import TaskSpec
+from effectlog._core.decorators.task import Task, argument_fingerprints, bound, options_of, spec_of, with_key
 from effectlog._core.effects.codec_outage import guarded
 from effectlog._core.engine.engine import Engine, Runtime, Unclosed
 from effectlog._core.features.approvals.answers import answer_command, commit_answer, open_questions
@@ -39,6 +54,7 @@ from effectlog._core.runs.doubts import compared, doubt_filter, doubt_record, do
 from effectlog._core.runs.enqueue import Enqueuer, subscriptions_of
 from effectlog._core.runs.erase import Erasure, erase, plan_erasure
 from effectlog._core.runs.find import (
+    RunFilters,
     bulk_filter,
     known_state,
     listed_runs,
@@ -60,37 +76,14 @@ from effectlog._core.worker.lease_renewal import Owner, checked_lease
 from effectlog._core.worker.maintenance import ENDED, checked_keep_keys
 from effectlog._core.worker.shutdown import abandon, let_go
 from effectlog._core.worker.worker import Worker
+from effectlog.clock import Duration
 from effectlog.codec import Codec, JsonCodec, orm_rows
 from effectlog.codec.named import named_codec
 from effectlog.errors import ConfigurationError, NotInAttempt, StoreClosed
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import without_waiting
 from effectlog.store.from_url import resolve_store
-from effectlog.store.protocol import BacksUp, RunFilter
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
-    from datetime import datetime
-    from types import TracebackType
-    from typing import Unpack
-
-    from effectlog._base.contract import Destination
-    from effectlog._base.model import (
-        Applied,
-        DoubtRecord,
-        LimitRecord,
-        NotApplied,
-        QuestionRecord,
-        RunRecord,
-        RunSummary,
-        ScheduleRecord,
-    )
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog._core.decorators.task import Task
-    from effectlog._core.runs.find import RunFilters
-    from effectlog.clock import Duration
-    from effectlog.store.protocol import Store
+from effectlog.store.protocol import BacksUp, RunFilter, Store
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -13,16 +13,13 @@ import os
 import signal
 import sys
 import tempfile
+from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 from support import lanes, own_tasks, platforms
 from support.postgres_server import postgres_database, postgres_schema, postgres_tables, postgres_url
-
-if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
 
 try:
     import fcntl

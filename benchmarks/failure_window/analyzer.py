@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import json
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from benchmarks.failure_window.judging import as_json, counts, judge
 from benchmarks.failure_window.scenarios import CASES, STATED, TITLES, Case, Form, Stated
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 _DRAWN = ("S4-resend", "S6-keyed")
 """Drawn without being asked; ``python -m benchmarks.failure_window.timeline RECORD PICTURE…`` draws any."""

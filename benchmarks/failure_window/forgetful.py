@@ -7,6 +7,7 @@ anything, and the first to finish wins. For experiments: the check at open refus
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
@@ -14,8 +15,6 @@ from msgspec.structs import replace
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from effectlog.store.protocol import RunFilter, Store
     from effectlog.store.rows import RunRow, StoredRun, StoredSummary
 

@@ -6,13 +6,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from benchmarks.failure_window.scenarios import Act, Case, Counts, Form
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 AIM = {
     "sqlite": {Act.KILL: 100.0, Act.RELEASE: 100.0, Act.PAUSE: 500.0},

@@ -13,20 +13,17 @@ import os
 import signal
 import sqlite3
 import time
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from multiprocessing.connection import Connection
+from multiprocessing.context import ForkServerProcess
+from pathlib import Path
+from typing import Any
 
 import psutil
 
 from benchmarks.failure_window import worker
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
-    from multiprocessing.connection import Connection
-    from multiprocessing.context import ForkServerProcess
-    from pathlib import Path
-
-    from benchmarks.failure_window.scenarios import Point
+from benchmarks.failure_window.scenarios import Point
 
 PATIENCE = 30.0
 """Seconds that anything may take before it counts as failed."""

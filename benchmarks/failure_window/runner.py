@@ -7,22 +7,20 @@ import asyncio
 import contextlib
 import signal
 import time
+from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 from datetime import datetime
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from benchmarks.failure_window.rig import PATIENCE, Player, Stage
 from benchmarks.failure_window.scenarios import Act, Case, Counts, Point
 from benchmarks.failure_window.worker import Settings, StoreAt, receipt, receipt_blocking
-from effectlog import Applied, EffectLog, NotApplied, RunHeld
+from effectlog import Applied, EffectLog, NotApplied, Run, RunHeld
 from effectlog.clock import SystemClock
 from effectlog.errors import StoreRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
-
-    from effectlog import Run
     from effectlog.testing.destinations import CountingDestination
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import sys
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
@@ -23,8 +24,6 @@ from matplotlib.patches import Patch, Rectangle
 from benchmarks.failure_window.scenarios import TITLES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from matplotlib.axes import Axes
 
 _LANES = {"A": 2.0, "B": 1.0, "destination": 0.0}

@@ -11,19 +11,17 @@ import logging
 import os
 import threading
 import time
+from collections.abc import Coroutine
 from dataclasses import dataclass
+from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from benchmarks.failure_window.forgetful import ForgetfulStore
 from benchmarks.failure_window.scenarios import Form, Point
 from effectlog import EffectLog, Retry, current_attempt, durable_task, effect, operation_id
 from effectlog.store.from_url import resolve_store
 from effectlog.testing.destinations import send
-
-if TYPE_CHECKING:
-    from collections.abc import Coroutine
-    from multiprocessing.connection import Connection
 
 
 @dataclass(frozen=True, slots=True)

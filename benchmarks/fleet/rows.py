@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import time
+from collections.abc import Iterator
 from statistics import median
 from typing import TYPE_CHECKING
 
@@ -12,8 +13,6 @@ import psycopg
 from benchmarks.throughput.timing import CALLERS, EFFECTS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from benchmarks.fleet.rig import Rig
 
     Lines = Iterator[tuple[str, str, float]]

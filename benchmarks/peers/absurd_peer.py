@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from benchmarks.peers.peer import POLL, Peer
+from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.timing import (
     AT_A_TIME,
     CALLERS,
@@ -18,11 +20,6 @@ from benchmarks.throughput.timing import (
     by_callers,
     p50,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable
-
-    from benchmarks.throughput.figures import Rate
 
 _WORKERS = 10
 """A worker has one connection, and its pages advise more workers for more speed. Ten that take ten tasks each

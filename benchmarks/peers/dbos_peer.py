@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from benchmarks.peers.peer import Peer
 from benchmarks.peers.plain_calls import PLAIN_EFFECTS, plain_rows
+from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.timing import (
     CALLERS,
     EFFECTS,
@@ -18,11 +20,6 @@ from benchmarks.throughput.timing import (
     Stopwatch,
     p50_sync,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
-    from benchmarks.throughput.figures import Rate
 
 _THREADS = 4
 """Steps that do nothing only compete for the interpreter. A few threads did up to half more than 100."""

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from importlib import import_module
-from typing import TYPE_CHECKING
 
 from benchmarks.peers.peer import POLL, Peer, queue_rows
+from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.timing import (
     EFFECTS,
     Stopwatch,
     p50_sync,
 )
-
-if TYPE_CHECKING:
-    from benchmarks.throughput.figures import Rate
 
 
 def _trivial(number: int) -> int:

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from importlib import import_module
-from typing import TYPE_CHECKING
 
 from benchmarks.peers.peer import Peer, queue_rows
+from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.timing import (
     Stopwatch,
 )
-
-if TYPE_CHECKING:
-    from benchmarks.throughput.figures import Rate
 
 
 def _trivial(number: int) -> int:

@@ -3,20 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable, Iterator
 from functools import cache, partial
-from typing import TYPE_CHECKING
 
-from benchmarks.peers.peer import Peer
+from benchmarks.peers.peer import Measure, Peer
 from benchmarks.peers.plain_calls import PLAIN_EFFECTS, plain_rows
 from benchmarks.throughput import embedded, floor, results
+from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.work import trivial_sync
 from effectlog import EffectLog, durable_task
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from benchmarks.peers.peer import Measure
-    from benchmarks.throughput.figures import Rate
 
 
 async def _replay(store: str, effects: int) -> Rate:

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from benchmarks.peers.peer import POLL, Peer, queue_rows
+from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.timing import (
     EFFECTS,
     Stopwatch,
     p50,
 )
-
-if TYPE_CHECKING:
-    from benchmarks.throughput.figures import Rate
 
 
 async def _trivial(number: int) -> int:

@@ -4,20 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import AsyncIterator
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from benchmarks.peers.peer import POLL, Peer, queue_rows
+from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.timing import (
     EFFECTS,
     Stopwatch,
     p50,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from benchmarks.throughput.figures import Rate
 
 _WORKERS = 10
 """A worker takes one job after the other, however many it may execute at a time. Its pages advise more

@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 import textwrap
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from importlib.metadata import version
 from statistics import median
-from typing import TYPE_CHECKING
 
 from benchmarks.peers.chart import Line, svg
+from benchmarks.peers.peer import Peer
 from benchmarks.peers.plain_calls import PLAIN_EFFECTS
-from benchmarks.peers.rows import BEFORE, LIMIT, OURS, ROWS
+from benchmarks.peers.rows import BEFORE, LIMIT, OURS, ROWS, Row, Sizes
+from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.floor import BESIDE_EFFECTS, GROUP
 from benchmarks.throughput.timing import EFFECTS
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from benchmarks.peers.peer import Peer
-    from benchmarks.peers.rows import Row, Sizes
-    from benchmarks.throughput.figures import Rate
 
 STORES = {"sqlite": "SQLite", "postgres": "PostgreSQL"}
 _DRAWN = (ROWS["side_by_side"], ROWS["sequence"])

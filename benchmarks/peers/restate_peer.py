@@ -8,20 +8,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from datetime import timedelta
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from benchmarks.peers import restate_server
 from benchmarks.peers.peer import POLL, Peer
 from benchmarks.peers.plain_calls import PLAIN_EFFECTS, plain_rows
 from benchmarks.peers.restate_server import HOST
+from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.timing import AT_A_TIME, CALLERS, EFFECTS, LongRun, Stopwatch, by_callers, p50
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-
-    from benchmarks.throughput.figures import Rate
 
 _START_LIMIT = 60
 """Seconds."""

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
+from benchmarks.peers.peer import Peer
 from benchmarks.throughput.timing import AT_A_TIME, CALLERS, EFFECTS
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from benchmarks.peers.peer import Peer
 
 OURS, BEFORE, LIMIT = "effectlog", "effectlog before", "the limit"
 

@@ -8,17 +8,15 @@ import asyncio
 import json
 import sys
 import tempfile
+from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from benchmarks.failure_window.server import server
 from benchmarks.throughput import calls, embedded, limited, processes, results
 from benchmarks.throughput.figures import Figure, machine, table
 from benchmarks.throughput.place import Place
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterator
 
 
 def main(arguments: list[str] | None = None) -> int:

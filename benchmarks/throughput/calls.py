@@ -7,13 +7,11 @@ import sys
 import tempfile
 import threading
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from types import FrameType
+from typing import Any
 
 from benchmarks.throughput.embedded import side_by_side
 from benchmarks.throughput.figures import Figure
-
-if TYPE_CHECKING:
-    from types import FrameType
 
 _RUNS = 200
 _FEW, _MORE = 5, 25

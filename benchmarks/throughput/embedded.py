@@ -6,17 +6,14 @@ import asyncio
 import timeit
 from dataclasses import replace
 from statistics import median
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from benchmarks.throughput import floor
 from benchmarks.throughput.figures import Figure, Pair, Rate, spread
+from benchmarks.throughput.place import Place
 from benchmarks.throughput.timing import AT_A_TIME, CALLERS, EFFECTS, LongRun, Stopwatch, by_callers
 from benchmarks.throughput.work import few, few_sync, long_runs, many, trivial_sync
-from effectlog import EffectLog
-
-if TYPE_CHECKING:
-    from benchmarks.throughput.place import Place
-    from effectlog import Task
+from effectlog import EffectLog, Task
 
 
 async def side_by_side(

@@ -10,12 +10,9 @@ import contextlib
 import itertools
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING
 
+from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.timing import EFFECTS, Stopwatch, p50_sync
-
-if TYPE_CHECKING:
-    from benchmarks.throughput.figures import Rate
 
 GROUP = 100
 """Records in one commit, side by side."""

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import time
 from statistics import median
-from typing import TYPE_CHECKING
 
 from benchmarks.throughput.figures import Figure, spread
+from benchmarks.throughput.place import Place
 from effectlog import Destination, EffectLog, Rate, durable_task, effect
-
-if TYPE_CHECKING:
-    from benchmarks.throughput.place import Place
 
 _ROUNDS = 20
 """How often the two take turns: what else the machine does then meets both."""

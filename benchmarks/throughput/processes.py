@@ -10,9 +10,10 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import AsyncIterator
 from functools import partial
+from pathlib import Path
 from statistics import median, quantiles
-from typing import TYPE_CHECKING
 
 import psutil
 
@@ -22,14 +23,9 @@ from benchmarks.failure_window.scenarios import CASES
 from benchmarks.failure_window.worker import StoreAt
 from benchmarks.throughput import work
 from benchmarks.throughput.figures import Figure, spread
+from benchmarks.throughput.place import Place
 from effectlog import EffectLog
 from effectlog.testing.destinations import CountingDestination
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-    from pathlib import Path
-
-    from benchmarks.throughput.place import Place
 
 _LEASE = 30.0
 _IMPORT = "from effectlog import EffectLog, durable_task, effect"

@@ -8,22 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Awaitable, Sequence
 from statistics import median
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from benchmarks.throughput import floor
 from benchmarks.throughput.embedded import side_by_side
 from benchmarks.throughput.figures import Figure, Pair, Rate, spread
+from benchmarks.throughput.place import Place
 from benchmarks.throughput.processes import served
 from benchmarks.throughput.timing import EFFECTS, p50
 from benchmarks.throughput.work import few
-from effectlog import EffectLog
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Sequence
-
-    from benchmarks.throughput.place import Place
-    from effectlog import Run
+from effectlog import EffectLog, Run
 
 _TURN = 50
 """Samples of a latency before it is the bare store's turn."""

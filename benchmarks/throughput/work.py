@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
 
+from benchmarks.throughput.timing import LongRun
 from effectlog import Retry, durable_task, effect
-
-if TYPE_CHECKING:
-    from benchmarks.throughput.timing import LongRun
 
 
 @effect(key="effect:{number}")

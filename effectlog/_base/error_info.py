@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import traceback
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import GetSetDescriptorType, MappingProxyType, MemberDescriptorType
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from effectlog._base.caused_by import by_class
 from effectlog._base.internals.callers import user_frame_indexes
 from effectlog._base.model import ErrorInfo
 from effectlog._compat.earlier_paths import loaded
 from effectlog.errors import EffectFailed, RunFailed
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
 
 E = TypeVar("E", bound=Exception)
 X = TypeVar("X", bound=BaseException)

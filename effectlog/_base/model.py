@@ -1,20 +1,18 @@
 """Defines the public states, outcomes, policies and records as plain immutable values."""
 
-from __future__ import annotations
+# Annotations are evaluated here: pydantic and ``get_type_hints`` would look for their names in ``effectlog``.
 
+from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Literal, cast
 
 from effectlog import errors
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-
-    from effectlog.clock import Duration
+from effectlog._compat.class_names import shown_in
 
 
+@shown_in("effectlog")
 class RunState(StrEnum):
     """The state of a run. A ``failed`` run is a dead letter. A ``held`` run needs a decision about an effect.
 
@@ -44,6 +42,7 @@ _ENDED = frozenset({RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED})
 _SETTLED = _ENDED | {RunState.HELD}
 
 
+@shown_in("effectlog")
 class AttemptOutcome(StrEnum):
     """How one claimed execution of a run ended."""
 
@@ -63,6 +62,7 @@ class AttemptOutcome(StrEnum):
     """The run was parked, such as for a sleep or a signal."""
 
 
+@shown_in("effectlog")
 class MarkKind(StrEnum):
     """The kind of a mark. A mark is a journal entry that involves no request to a destination."""
 
@@ -94,6 +94,7 @@ BODY_MARKS = (MarkKind.TIMER, MarkKind.FACT, MarkKind.RESULT)
 """The marks that a task's body records as it proceeds. They show how far an earlier attempt got."""
 
 
+@shown_in("effectlog")
 class EffectState(StrEnum):
     """The state of an effect in the journal."""
 
@@ -115,6 +116,7 @@ class Policy(StrEnum):
     LOOK_UP = "look-up"
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class Applied:
     """The destination applied the operation. ``value`` becomes the effect's result."""
@@ -122,6 +124,7 @@ class Applied:
     value: Any = None
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class NotApplied:
     """The destination did not apply the operation, so the request may be sent again.
@@ -133,11 +136,12 @@ class NotApplied:
     new_operation: bool = False
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class Unknown:
     """The outcome is not known yet. The look-up is repeated after ``retry_after`` (seconds or timedelta)."""
 
-    retry_after: Duration | None = None
+    retry_after: float | timedelta | None = None
 
 
 class _Path(StrEnum):
@@ -175,6 +179,7 @@ def error_path(text: str) -> str:
     return _OWN_ERRORS.get(text, text)
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class ErrorInfo:
     """A stored exception. It contains only text, so reading it can never fail.
@@ -194,6 +199,7 @@ class ErrorInfo:
         object.__setattr__(self, "type", error_path(self.type))
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class ScheduleRecord:
     """A task's schedule and the outcome of its latest tick."""
@@ -216,6 +222,7 @@ class ScheduleRecord:
     """The number of ticks that were skipped because ``last_run`` had not ended yet."""
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class LimitRecord:
     """The state of a rate limit. ``free_at`` is the earliest start for a request that is not yet queued."""
@@ -235,6 +242,7 @@ class LimitRecord:
     """When ``pause_after=`` paused the destination, if no probe has been answered since."""
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class AttemptRecord:
     """One execution of a run's task body. ``number`` counts from 1."""
@@ -247,6 +255,7 @@ class AttemptRecord:
     error: ErrorInfo | None
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class EffectRecord:
     """One logical operation of a run. ``requests`` counts the calls that were or may have been made.
@@ -273,6 +282,7 @@ class EffectRecord:
     followed_by: str | None = None
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class DoubtChoice:
     """One way to resolve an effect in doubt.
@@ -289,6 +299,7 @@ class DoubtChoice:
     because: str
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class DoubtRecord:
     """An effect in doubt, with the known facts and the choices for resolving it.
@@ -338,6 +349,7 @@ MAIL = "effectlog.mail"
 """The stored name of the effect that sends a mail."""
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class Waiting:
     """Describes the wait of a parked run. ``kind`` and ``key`` identify the awaited mark.
@@ -352,6 +364,7 @@ class Waiting:
     run_ids: tuple[str, ...] = ()
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class MarkRecord:
     """A recorded time, fact or signal of a run. A signal's sender supplies ``by`` and ``evidence``."""
@@ -364,6 +377,7 @@ class MarkRecord:
     evidence: str | None
 
 
+@shown_in("effectlog")
 class Answered(StrEnum):
     """How an approval question was answered. ``expired`` means that no answer came in time."""
 
@@ -372,6 +386,7 @@ class Answered(StrEnum):
     EXPIRED = "expired"
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class QuestionRecord:
     """A question that asks a person to approve an effect's request. Times are in UTC.
@@ -401,6 +416,7 @@ class QuestionRecord:
     answered_at: datetime | None
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class RunSummary:
     """One run without its values and history, as ``list_runs(values=False)`` returns it. Times are in UTC."""
@@ -429,6 +445,7 @@ class RunSummary:
             return object.__getattribute__(self, name)  # Raises the usual error.
 
 
+@shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
 class RunRecord(RunSummary):
     """Everything stored about one run: the fields of ``RunSummary``, its values and its history."""

@@ -9,12 +9,8 @@ from __future__ import annotations
 import re
 import shlex
 import sys
+from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
 
 _LONGEST = 80
 """The maximum number of characters of a key that a message quotes."""

@@ -4,18 +4,15 @@
 
 import math
 import random
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from effectlog._base.validation import CENTURY, answers, error_types, whole
 from effectlog._compat.class_names import shown_in
+from effectlog.clock import Duration
 from effectlog.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from effectlog.clock import Duration
 
 _TRIES = ("retries", "max_retries", "attempts", "tries", "stop", "count", "times")
 _PAUSES = ("wait", "interval", "initial_interval", "min_backoff", "factor", "multiplier")

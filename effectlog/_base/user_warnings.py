@@ -11,16 +11,14 @@ import logging
 import re
 import traceback
 import warnings
+from collections.abc import Callable, Iterable, Mapping
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from effectlog._base.error_info import log_text
 from effectlog._base.internals.callers import users_line, users_module
 from effectlog._base.printable import one_line, printable
 from effectlog.errors import EffectLogWarning
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
 
 logger = logging.getLogger("effectlog")
 logger.addHandler(logging.NullHandler())  # Print nothing unless the application configures logging.
@@ -155,7 +153,7 @@ Python's default registry is never cleared and would grow without bound, because
 """
 _SHOWN_AT_MOST = 1000
 
-About: TypeAlias = "Callable[..., Any] | tuple[str, int] | None"
+About: TypeAlias = Callable[..., Any] | tuple[str, int] | None
 """The source location of a warning: a user's function, or a file and a line."""
 
 

@@ -7,20 +7,16 @@ from __future__ import annotations
 
 import inspect
 import reprlib
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from functools import wraps
-from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar, cast
+from typing import Any, TypeGuard, TypeVar, cast
 
 from effectlog._base.internals.callers import is_being_decorated
 from effectlog._base.printable import shown
+from effectlog.clock import Duration
 from effectlog.errors import ConfigurationError, EncodingError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-
-    from effectlog.clock import Duration
-
 
 F = TypeVar("F", bound="Callable[..., Any]")
 

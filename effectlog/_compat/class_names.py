@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
+import sys
+from collections.abc import Callable
+from typing import TypeVar
 
 C = TypeVar("C", bound=type)
 
@@ -31,6 +30,8 @@ def shown_in(module: str) -> Callable[[C], C]:
 
     def rename(cls: C) -> C:
         cls.__module__ = module
+        if module in sys.modules:  # The codec looks for a stored class there, and triggers no lazy import.
+            setattr(sys.modules[module], cls.__name__, cls)
         return cls
 
     return rename

@@ -7,14 +7,12 @@ missing was not declared where the run was created. Attempts inherit that variab
 from __future__ import annotations
 
 import contextvars
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Mapping
+from typing import Any, TypeVar
 
 from effectlog._base.internals.callers import users_line
 from effectlog._core.context import carried_names, hooks
 from effectlog.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 V = TypeVar("V", bound=contextvars.ContextVar[Any])
 

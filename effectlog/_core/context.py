@@ -3,7 +3,7 @@
 The context variable and its accessors only report state. They must not make decisions.
 """
 
-from __future__ import annotations
+# Annotations are evaluated here: pydantic and ``get_type_hints`` would look for their names in ``effectlog``.
 
 import contextlib
 import contextvars
@@ -14,24 +14,23 @@ import os
 import threading
 import uuid
 import weakref
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 
 from msgspec import Struct
 
 from effectlog._base import environment_log
+from effectlog._base.contract import Destination
 from effectlog._base.internals.forks import on_fork
 from effectlog._base.internals.threads import withhold_from_new_threads
 from effectlog._compat.class_names import shown_in
 from effectlog.clock import utc
 from effectlog.errors import ConfigurationError, EffectConflict, EffectHeld, NotInAttempt
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from contextlib import AbstractContextManager
-    from datetime import datetime
-
-    from effectlog._base.contract import Destination
+if TYPE_CHECKING:  # A module that only declares effects doesn't load the store.
     from effectlog.store.commands import Chain, Fence
     from effectlog.store.rows import RequestClock, StoredRun
 
@@ -42,18 +41,18 @@ R = TypeVar("R")
 class RunningAttempt(Protocol):
     """The interface of an attempt for the code that runs inside it. A higher layer implements it."""
 
-    run: StoredRun
-    fence: Fence
-    chain: Chain
+    run: "StoredRun"
+    fence: "Fence"
+    chain: "Chain"
     """The attempt's ordered writes. A run that the attempt creates must not be committed before them."""
     lease: Any
     """The attempt's ``Lease``, which a higher layer defines."""
-    view: CurrentAttempt
+    view: "CurrentAttempt"
     runtime: Any
     """The ``Runtime`` of the attempt's log. Typed as ``Any`` because a higher layer defines the class."""
 
     @property
-    def body(self) -> RunningBody: ...
+    def body(self) -> "RunningBody": ...
 
     @property
     def run_id(self) -> str: ...
@@ -89,7 +88,7 @@ class Request(Struct):
     attempt: RunningAttempt | None
     key: str = ""
     destination: Destination | None = None
-    first_request: RequestClock | None = None
+    first_request: "RequestClock | None" = None
     _operation_id: str | None = None
     keyed: bool = False
     """Whether the operation id was read, and so may have been sent, or a client sent a caller's own key."""
@@ -334,7 +333,7 @@ class Hooks:
     """Called with the function of a task with ``key=``, on the thread that has the caller's connections."""
     around_once: Callable[[Any, str], AbstractContextManager[CallersTransaction | None]] | None = None
     """Called on the caller's thread with the ``Runtime`` and the task's name; entered on any thread."""
-    task_of_run: Callable[[Any, StoredRun, Any], Any] = lambda task, _run, _codec: task
+    task_of_run: Callable[[Any, "StoredRun", Any], Any] = lambda task, _run, _codec: task
     """Returns the ``TaskSpec`` with the options that were chosen for this run."""
 
 

@@ -13,27 +13,24 @@ import logging
 import os
 import threading
 import weakref
+from collections.abc import Callable, Coroutine, Iterator
 from contextvars import Context
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast
+from types import TracebackType
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
 
 from effectlog._base.internals.callers import users_line, waiting_at
 from effectlog._compat.class_names import shown_in
 from effectlog._core.attempt.body import running_loop
 from effectlog._core.context import attempt_or_none
+from effectlog._core.decorators.task import Task
 from effectlog._core.engine.engine import PendingFutures, refuse_green_threads
 from effectlog._core.runs.callers_thread import BlockedCaller, blocked
 from effectlog._core.runs.run import Run, results_in_attempt
 from effectlog._core.runs.within import BlockingWithin, Within
 from effectlog._core.worker.worker import Worker
+from effectlog.clock import Duration
 from effectlog.errors import ConfigurationError, EffectLogError, StoreClosed
 from effectlog.store.caller_transactions import without_waiting
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterator
-    from types import TracebackType
-
-    from effectlog._core.decorators.task import Task
-    from effectlog.clock import Duration
 
 logger = logging.getLogger("effectlog")
 

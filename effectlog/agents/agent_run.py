@@ -11,9 +11,10 @@ import itertools
 import re
 import threading
 import weakref
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -21,6 +22,7 @@ from effectlog._base.error_info import as_run_failed, text_of, type_name
 from effectlog._base.model import MarkKind, Policy
 from effectlog._base.user_warnings import warn
 from effectlog._base.validation import is_storable
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_loop
 from effectlog._core.context import attempt_or_none, in_task_body
 from effectlog._core.decorators.spec import Annotation, EffectCall, EffectSpec
@@ -40,11 +42,6 @@ from effectlog.errors import (
     RunFailed,
     RunPurged,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from effectlog._core.attempt.attempt import Attempt
 
 ANYTHING = Annotation(print, lambda _: Any)
 MAY_HAVE_ACTED = (RunFailed, RunCancelled, RunPurged, TimeoutError)

@@ -4,18 +4,36 @@ from __future__ import annotations
 
 import json
 import uuid
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Annotated, Any, NotRequired
+from typing import Annotated, Any, NotRequired
 
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.decorators.functions import is_async
 from effectlog.agents.agent_run import AgentRun, Refusal, agents_of, task_attempt, warn_if_in_tool
 from effectlog.agents.mcp import reported_failure, rpc_error, servers_in
-from effectlog.agents.recording import McpCall, Tools, as_text, by_once, is_task, record, record_tool
+from effectlog.agents.recording import (
+    McpCall,
+    ToolRule,
+    Tools,
+    as_text,
+    by_once,
+    is_task,
+    record,
+    record_tool,
+)
 from effectlog.errors import ConfigurationError
 
 try:
-    from langchain.agents.middleware.types import AgentMiddleware, AgentState, ModelResponse, PrivateStateAttr
+    from langchain.agents.middleware.types import (
+        AgentMiddleware,
+        AgentState,
+        ModelRequest,
+        ModelResponse,
+        PrivateStateAttr,
+    )
+    from langchain.tools.tool_node import ToolCallRequest
     from langchain_core.messages import AIMessage, ToolMessage
     from langchain_core.tools import ToolException
     from langgraph.config import get_config
@@ -26,15 +44,6 @@ except ImportError as error:
         "effectlog.agents.langchain needs the extra 'langchain': pip install langchain"
     ) from error
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
-    from contextlib import AbstractContextManager
-
-    from langchain.agents.middleware.types import ModelRequest
-    from langchain.tools.tool_node import ToolCallRequest
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog.agents.recording import ToolRule
 
 __all__ = ["EffectlogMiddleware"]
 

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
+from collections.abc import Iterator
+from typing import Any
 
 SERVER = "mcp_server:"
 """Begins the name of a provider's server in ``tools={…}``, as it does pydantic-ai's ``unique_id``."""

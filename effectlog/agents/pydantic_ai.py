@@ -5,12 +5,14 @@ from __future__ import annotations
 import inspect
 import itertools
 import weakref
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextvars import ContextVar
 from copy import copy, deepcopy
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.context import attempt_or_none, current_attempt
 from effectlog.agents.agent_run import (
     MAY_HAVE_ACTED,
@@ -21,12 +23,32 @@ from effectlog.agents.agent_run import (
     warn_if_in_tool,
 )
 from effectlog.agents.mcp import SERVER, reported_failure, servers_in
-from effectlog.agents.recording import McpCall, Tools, as_text, by_once, is_task, record, record_tool
+from effectlog.agents.recording import (
+    McpCall,
+    ToolRule,
+    Tools,
+    as_text,
+    by_once,
+    is_task,
+    record,
+    record_tool,
+)
 
 try:
     from pydantic import TypeAdapter
-    from pydantic_ai import ModelResponse, RunUsage, TextPart, ToolFailed
+    from pydantic_ai import (
+        ModelResponse,
+        RunContext,
+        RunUsage,
+        TextPart,
+        ToolCallPart,
+        ToolDefinition,
+        ToolFailed,
+    )
     from pydantic_ai import durable_exec as durable
+    from pydantic_ai.agent import AbstractAgent, EventStreamHandler
+    from pydantic_ai.capabilities import AbstractCapability
+    from pydantic_ai.models import Model
     from pydantic_ai.tools import AgentDepsT
     from pydantic_ai.toolsets import FunctionToolset
     from pydantic_core import to_json
@@ -35,16 +57,6 @@ except ImportError as error:
         "effectlog.agents.pydantic_ai needs the extra 'pydantic-ai': pip install pydantic-ai-slim"
     ) from error
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator, Mapping
-
-    from pydantic_ai import RunContext, ToolCallPart, ToolDefinition
-    from pydantic_ai.agent import AbstractAgent, EventStreamHandler
-    from pydantic_ai.capabilities import AbstractCapability
-    from pydantic_ai.models import Model
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog.agents.recording import ToolRule
 
 __all__ = ["EffectlogDurability"]
 

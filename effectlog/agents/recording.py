@@ -6,11 +6,13 @@ import functools
 import inspect
 import json
 import keyword
+from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias, cast
+from typing import Any, Literal, TypeAlias, cast
 
 from effectlog._base.model import Policy
 from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.clients.failures import WRAPS_NOT_SENT
 from effectlog._core.context import current_attempt, current_request
 from effectlog._core.decorators.effect import is_effect
@@ -19,12 +21,7 @@ from effectlog.agents.agent_run import ANYTHING, Refusal, agents_of, current_cal
 from effectlog.agents.mcp import SERVER
 from effectlog.errors import ConfigurationError, EffectHeld
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-
-    from effectlog._core.attempt.attempt import Attempt
-
-ToolRule: TypeAlias = "Literal['hold', 'resend', 'unrecorded'] | Callable[[Any], Any]"
+ToolRule: TypeAlias = Literal["hold", "resend", "unrecorded"] | Callable[[Any], Any]
 """How to call a tool: a doubt policy, ``"unrecorded"``, or ``effect(...)`` with all of its options."""
 
 _request: ContextVar[Callable[[], Any]] = ContextVar("effectlog_tool_request")

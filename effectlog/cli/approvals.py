@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator
+from typing import Any
 
 import click
 
+from effectlog._base.model import QuestionRecord, RunState
 from effectlog._base.printable import effect_command, moment, one_line, printable, shell_word
 from effectlog._tools.operator.formats import ago
 from effectlog.cli.command import Invocation, command
@@ -13,12 +15,7 @@ from effectlog.cli.json_output import dumps
 from effectlog.cli.options import after_option, id_value, limit_option
 from effectlog.cli.output import echo
 from effectlog.cli.run_name import RunName, run_options
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from effectlog._base.model import QuestionRecord, RunState
-    from effectlog.log import EffectLog
+from effectlog.log import EffectLog
 
 
 @command

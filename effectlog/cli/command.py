@@ -7,6 +7,7 @@ import importlib
 import os
 import sys
 import traceback
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import wraps
@@ -27,6 +28,7 @@ from effectlog.cli.json_output import dumps
 from effectlog.cli.options import codec_option, json_option, store_option
 from effectlog.cli.output import echo, is_terminal, redraw
 from effectlog.cli.run_name import KeyedCommand
+from effectlog.codec import Codec
 from effectlog.codec.named import named_codec
 from effectlog.errors import ConfigurationError, StoreError, StoreRefused
 from effectlog.log import EffectLog
@@ -36,9 +38,6 @@ from effectlog.store.postgres_url import parse_url
 from effectlog.store.protocol import OpensForReading, RunFilter
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog.codec import Codec
     from effectlog.store.sql.reads import SqlReads
 
 T = TypeVar("T")

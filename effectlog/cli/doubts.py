@@ -4,21 +4,23 @@ from __future__ import annotations
 
 import json
 import sys
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from msgspec import Struct
 
-from effectlog._base.model import Applied, NotApplied, Policy, RunState
+from effectlog._base.model import Applied, DoubtChoice, DoubtRecord, NotApplied, Policy, RunState
 from effectlog._base.printable import counted, effect_command, moment, one_line, printable, shell_word
 from effectlog._base.validation import MOST
 from effectlog._core.decorators.registry import declared_effect
 from effectlog._core.runs.doubts import DoubtFilter, Kind, compared, doubt_filter
 from effectlog._core.runs.resolve import decision, effect_of
 from effectlog._core.runs.run import served_tasks
+from effectlog._tools.operator.doubts import Asked, count_doubts, expected, like_earlier, looked_up
 from effectlog._tools.operator.doubts import ask as look_up_again
-from effectlog._tools.operator.doubts import count_doubts, expected, like_earlier, looked_up
 from effectlog._tools.operator.formats import ago, span
 from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.json_output import dumps
@@ -32,15 +34,7 @@ from effectlog.cli.options import (
 )
 from effectlog.cli.output import confirm, echo
 from effectlog.cli.run_name import RunName, run_options
-
-if TYPE_CHECKING:
-    from collections import Counter
-    from collections.abc import Callable, Iterable, Iterator, Mapping
-
-    from effectlog._base.model import DoubtChoice, DoubtRecord
-    from effectlog._tools.operator.doubts import Asked
-    from effectlog.log import EffectLog
-
+from effectlog.log import EffectLog
 
 _destination_option = click.option(
     "--destination",

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any
+from argparse import ArgumentParser
+from collections.abc import Mapping
+from typing import Any
 
 import click
 
 from effectlog.cli.main import command_line, variable
 from effectlog.cli.worker import worker
-
-if TYPE_CHECKING:
-    from argparse import ArgumentParser
-    from collections.abc import Mapping
 
 _OPTIONS = [
     option

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import inspect
-from typing import TYPE_CHECKING, Any, get_type_hints
+from collections.abc import Sequence
+from typing import Any, get_type_hints
 
 import click
 
-from effectlog._base.model import RunState
+from effectlog._base.model import RunState, Waiting
 from effectlog._base.printable import one_line, shown
 from effectlog._core.decorators.functions import plain
 from effectlog._core.decorators.task import bound, options_of, spec_of, with_key
 from effectlog._core.runs.records import run_summary
+from effectlog._core.runs.run import Run
 from effectlog._tools.operator.formats import awaited
 from effectlog._tools.operator.run_search import check_key, check_signal_key
 from effectlog.cli.command import Invocation, command, find_task, warn_of_codec
@@ -21,13 +23,7 @@ from effectlog.cli.output import echo
 from effectlog.cli.run_name import RunName, run_options
 from effectlog.codec.convert import as_floats, convert_written
 from effectlog.errors import DecodingError, IdempotencyConflict, RunPurged
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from effectlog._base.model import Waiting
-    from effectlog._core.runs.run import Run
-    from effectlog.log import EffectLog
+from effectlog.log import EffectLog
 
 
 @command

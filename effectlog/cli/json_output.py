@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Iterator
+from typing import Any
 
 from effectlog._core.runs.records import jsonable
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
 
 
 def dumps(value: Any) -> str:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -24,10 +25,6 @@ from effectlog._tools.operator.parsing import (
 from effectlog.cli.output import echo
 from effectlog.errors import ConfigurationError
 from effectlog.store.from_url import check_store_name
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
 
 _TIMES = "effectlog.times"
 

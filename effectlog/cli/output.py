@@ -5,16 +5,14 @@ from __future__ import annotations
 import os
 import shutil
 import sys
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, Any
 
 import click
 
 from effectlog._base.printable import one_line, printable
 from effectlog._tools.operator.formats import shortened
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
 
 
 def echo(text: str, *, err: bool = False, file: IO[Any] | None = None, nl: bool = True) -> None:

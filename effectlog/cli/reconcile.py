@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 import re
 import shlex
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 from click.types import StringParamType
@@ -19,8 +19,8 @@ from effectlog._tools.operator.parsing import read_time_with_offset
 from effectlog._tools.reconcile.amounts_and_dates import DATE_ORDERS, DECIMAL_MARKS
 from effectlog._tools.reconcile.columns import VALUE_TYPES
 from effectlog._tools.reconcile.export import cell_text
-from effectlog._tools.reconcile.plan import Answer, Match, Wanted, Window
-from effectlog._tools.reconcile.reconcile import make_plan, read_journal, record
+from effectlog._tools.reconcile.plan import Answer, Match, Note, Plan, Wanted, Window
+from effectlog._tools.reconcile.reconcile import Journal, Recorded, make_plan, read_journal, record
 from effectlog.cli.command import Invocation, command, warn_of_codec
 from effectlog.cli.doubts import nothing_found
 from effectlog.cli.json_output import dumps
@@ -28,13 +28,7 @@ from effectlog.cli.options import id_value, usage_of
 from effectlog.cli.output import echo
 from effectlog.clock import utc
 from effectlog.errors import ActionRefused
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from effectlog._tools.reconcile.plan import Note, Plan
-    from effectlog._tools.reconcile.reconcile import Journal, Recorded
-    from effectlog.log import EffectLog
+from effectlog.log import EffectLog
 
 
 class _Files(StringParamType):

@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from copy import copy
 from dataclasses import dataclass
 from functools import wraps
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from effectlog._base.printable import one_line, shown
 from effectlog._core.runs.find import run_filter, unknown_task
+from effectlog._core.runs.service import RunService
 from effectlog._tools.operator.run_search import check_key, run_id_of
 from effectlog.cli.output import Failure, echo
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog._core.runs.service import RunService
 
 _LISTED = 20
 _SELECTORS = (

@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from copy import copy
 from datetime import UTC, datetime, timedelta
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from click.core import ParameterSource
 from msgspec.structs import replace
 
-from effectlog._base.model import RunState
+from effectlog._base.model import RunRecord, RunState
 from effectlog._base.printable import counted, one_line, shell_word
 from effectlog._core.features.children.tree import aftermath_among, aftermath_of, cancel_tree
 from effectlog._core.features.schedules.ticker import list_schedules
 from effectlog._core.features.undo.request import begin_undo, check_by, handled_before, until_cancelled
-from effectlog._core.runs.find import check_correlation, listed_runs, run_filter, unknown_task
+from effectlog._core.runs.find import RunFilters, check_correlation, listed_runs, run_filter, unknown_task
 from effectlog._core.runs.records import run_summary
 from effectlog._core.runs.run import queue_wait, served_tasks
+from effectlog._core.runs.service import RunService
 from effectlog._tools.operator.formats import ago, span
 from effectlog._tools.operator.run_notes import Notes, notes_about
 from effectlog._tools.operator.run_search import check_key, run_id_of
@@ -30,17 +32,9 @@ from effectlog.cli.options import limit_option, print_parsed_times, time_option,
 from effectlog.cli.output import Column, Failure, confirm, discard_output, echo, short_id, table
 from effectlog.cli.run_name import RunName
 from effectlog.errors import ActionRefused, EffectLogError, RunNotFound
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Iterator
-
-    from effectlog._base.model import RunRecord
-    from effectlog._core.runs.find import RunFilters
-    from effectlog._core.runs.service import RunService
-    from effectlog.log import EffectLog
-    from effectlog.store.protocol import RunFilter
-    from effectlog.store.rows import StoredSummary
-
+from effectlog.log import EffectLog
+from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import StoredSummary
 
 _SECOND = timedelta(seconds=1)
 _COLUMNS = (

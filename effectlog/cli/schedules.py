@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from effectlog._base.model import ScheduleRecord
 from effectlog._base.printable import counted, moment
 from effectlog._tools.operator.formats import ago
 from effectlog.cli.command import Invocation, command
 from effectlog.cli.json_output import dumps
 from effectlog.cli.output import Column, echo, short_id, table
-
-if TYPE_CHECKING:
-    from effectlog._base.model import ScheduleRecord
-
 
 _COLUMNS = (
     Column("TASK", flexible=True),

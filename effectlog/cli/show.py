@@ -3,22 +3,34 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import click
 from msgspec import Struct
 
 from effectlog._base.error_info import is_final, type_name
-from effectlog._base.model import EffectState, MarkKind, RunState
+from effectlog._base.model import (
+    AttemptRecord,
+    DoubtRecord,
+    EffectRecord,
+    EffectState,
+    ErrorInfo,
+    MarkKind,
+    MarkRecord,
+    RunRecord,
+    RunState,
+)
 from effectlog._base.printable import effect_command, moment, one_line, printable, shell_word
 from effectlog._core.features.children.tree import aftermath_of, below
 from effectlog._core.features.children.wait import ring_of
 from effectlog._core.runs.doubts import doubt_record
 from effectlog._core.runs.records import jsonable, run_summary
 from effectlog._core.runs.run import failed_runs
+from effectlog._core.runs.service import RunService
 from effectlog._core.telemetry import trace_id_of
 from effectlog._tools.operator.formats import (
     ago,
@@ -31,33 +43,17 @@ from effectlog._tools.operator.formats import (
     why_replayed,
 )
 from effectlog._tools.operator.run_notes import notes_about, wait_of
-from effectlog._tools.operator.undo_progress import progress_of
+from effectlog._tools.operator.undo_progress import Progress, progress_of
 from effectlog.cli.approvals import question_lines
 from effectlog.cli.command import Invocation, View, command, load
-from effectlog.cli.doubts import doubt_lines, suggested
+from effectlog.cli.doubts import Suggested, doubt_lines, suggested
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import module_option, watch_option
 from effectlog.cli.output import Column, short_id, table, width
 from effectlog.cli.run_name import RunName, run_options
 from effectlog.errors import EffectRejected
-from effectlog.store.rows import StoredDoubt
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-
-    from effectlog._base.model import (
-        AttemptRecord,
-        DoubtRecord,
-        EffectRecord,
-        ErrorInfo,
-        MarkRecord,
-        RunRecord,
-    )
-    from effectlog._core.runs.service import RunService
-    from effectlog._tools.operator.undo_progress import Progress
-    from effectlog.cli.doubts import Suggested
-    from effectlog.log import EffectLog
-    from effectlog.store.rows import EffectRow, StoredRun
+from effectlog.log import EffectLog
+from effectlog.store.rows import EffectRow, StoredDoubt, StoredRun
 
 T = TypeVar("T")
 

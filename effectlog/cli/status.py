@@ -4,27 +4,22 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from effectlog._base.model import RunState
+from effectlog._base.model import LimitRecord, RunState
 from effectlog._base.printable import counted, moment, one_line
-from effectlog._tools.doctor.examination import examine
+from effectlog._tools.doctor.examination import Health, PendingFacts, examine
 from effectlog._tools.doctor.new_code import compare, missing_keys
 from effectlog._tools.operator.formats import ago, pace, size
 from effectlog._tools.operator.parsing import read_moment
+from effectlog._tools.operator.workers import WorkerFacts
 from effectlog.cli.command import Invocation, command, load
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import module_option, usage_of
 from effectlog.cli.output import Column, Failure, echo, stderr_is_stdout, table
 from effectlog.codec import JsonCodec
-
-if TYPE_CHECKING:
-    from effectlog._base.model import LimitRecord
-    from effectlog._tools.doctor.examination import Health, PendingFacts
-    from effectlog._tools.operator.workers import WorkerFacts
-
 
 _COMMAND = re.compile(
     r"""'(effectlog(?: (?:"[^"]*"|\$'(?:\\.|[^'\\])*'|'[^']*'(?:(?:"'")?'[^']*')*|[^' ]+))+)'"""

@@ -7,8 +7,8 @@ import math
 import sys
 from contextlib import suppress
 from dataclasses import asdict
+from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING
 
 import click
 
@@ -17,6 +17,7 @@ from effectlog._base.model import RunState
 from effectlog._base.printable import counted, in_words, one_line, shown
 from effectlog._base.validation import check_name
 from effectlog._core.runs import erase as erasing
+from effectlog._core.runs.service import RunService
 from effectlog._core.worker.maintenance import checked_keep_keys
 from effectlog._tools.operator.parsing import minutes_or_months
 from effectlog._tools.operator.run_search import run_id_of
@@ -27,15 +28,9 @@ from effectlog.cli.output import Failure, echo, progress
 from effectlog.cli.run_name import RunName, run_options
 from effectlog.codec.named import named_codec
 from effectlog.errors import RunNotFound
+from effectlog.log import EffectLog
 from effectlog.store.from_url import resolve_store
-from effectlog.store.protocol import BacksUp, RunFilter, TellsMigrations
-
-if TYPE_CHECKING:
-    from datetime import timedelta
-
-    from effectlog._core.runs.service import RunService
-    from effectlog.log import EffectLog
-    from effectlog.store.protocol import Store
+from effectlog.store.protocol import BacksUp, RunFilter, Store, TellsMigrations
 
 
 @command

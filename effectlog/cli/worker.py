@@ -9,11 +9,12 @@ import os
 import signal
 import time
 import warnings
+from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from datetime import timedelta
 from functools import partial
 from types import FunctionType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from click.core import ParameterSource
@@ -36,9 +37,6 @@ from effectlog.codec.named import named_codec
 from effectlog.errors import ConfigurationError, StoreError
 from effectlog.log import EffectLog
 from effectlog.store.from_url import check_store_name, resolve_store
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 logger = logging.getLogger("effectlog")
 

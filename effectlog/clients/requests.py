@@ -6,17 +6,13 @@ effect call, a second, different request with the same operation id raises Effec
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, cast
+from collections.abc import Iterator
+from typing import Any, Final, cast
 
+from requests import PreparedRequest, Response, Session
 from requests.adapters import HTTPAdapter
 
 from effectlog._core.clients.one_request import Sending, is_token_request, key_header, read_while_sent
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from requests import PreparedRequest, Response, Session
-
 
 _CHUNK: Final = 65_536
 

@@ -7,14 +7,14 @@ import sys
 import types
 import typing
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
 from itertools import cycle
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -35,10 +35,6 @@ from effectlog.codec.classes import (
 from effectlog.codec.forms import content_of, form_of
 from effectlog.codec.json_codec import MAX_DEPTH, Tagger
 from effectlog.errors import DecodingError, EncodingError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
 
 # --- Checking against an annotation -------------------------------------------------------------------------
 # Only definite mismatches are reported. A value passes if the annotation is unspecific or can't be checked at

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from importlib import import_module
 from pathlib import PurePath
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from effectlog.codec import classes, http_responses, orm_rows, plain_like, stripe_objects
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog.codec.classes import Form
+from effectlog.codec.classes import Form
 
 T = TypeVar("T")
 

@@ -31,6 +31,7 @@ from __future__ import annotations
 
 import base64
 from collections import Counter, OrderedDict, defaultdict
+from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
@@ -42,7 +43,7 @@ from json import JSONEncoder
 from json.encoder import encode_basestring_ascii
 from math import inf
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -53,9 +54,6 @@ from effectlog._base.validation import OversizedError
 from effectlog.codec import classes, forms
 from effectlog.codec.classes import RefusalError, item, reason_against, shown, type_name
 from effectlog.errors import DecodingError, EncodingError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
 
 T = TypeVar("T", datetime, time)
 

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from importlib import import_module
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from effectlog.codec.json_codec import Codec, JsonCodec
 from effectlog.errors import CodecUnavailable, ConfigurationError, DecodingError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 NAME_IT = "name the application's codec with --codec MODULE:NAME or EFFECTLOG_CODEC"
 OTHER_CODEC = f"not in the built-in format, and perhaps encrypted; {NAME_IT}"

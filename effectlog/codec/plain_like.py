@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import sys
 from collections import OrderedDict
+from collections.abc import Callable
 from enum import Enum
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from effectlog.codec.classes import REGISTER, Form, RefusalError, is_record, type_name
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 # The builtin's own methods read and fill an instance, because a subclass may override any of them.
 _CONTENT: dict[type, Callable[[Any], Any]] = {

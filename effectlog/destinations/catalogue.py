@@ -9,16 +9,13 @@ classification rule. A code that can only mean "in flight" or "key misused" coun
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import date, timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from effectlog._base.contract import Destination, Verdict
 from effectlog.destinations.responses import by_code, read_answer
 from effectlog.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 
 # --- Payments -----------------------------------------------------------------------------------------------
 

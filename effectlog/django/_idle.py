@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
 
-from effectlog._base.model import RunState
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from effectlog._base.model import RunSummary
+from effectlog._base.model import RunState, RunSummary
 
 _POLL = 0.01
 _ALL = 1_000_000

@@ -10,24 +10,20 @@ from __future__ import annotations
 import json
 import threading
 from collections import OrderedDict, defaultdict
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from effectlog._base.model import MAIL, EffectState, MarkKind
 from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stop import Unable
 from effectlog._core.attempt.writes import post_mark
 from effectlog._core.context import derived_key
 from effectlog._core.keys import SEALED_BY, OtherSecretError
 from effectlog.errors import EffectLogWarning
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog.store.rows import EffectRow
+from effectlog.store.rows import EffectRow
 
 BODY = "mail_body"
 """The field of the stored contract, and the prefix of the mark."""

@@ -6,7 +6,7 @@ from copy import deepcopy
 from dataclasses import replace
 from functools import cache
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import django
 from django.apps import apps
@@ -19,6 +19,7 @@ from effectlog._base.error_info import describe
 from effectlog._base.model import WORKER_LOST, ErrorInfo, RunRecord
 from effectlog._base.user_warnings import is_first_in_process, logger, warn
 from effectlog._base.validation import is_storable
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.context import attempt_or_none, hooks
 from effectlog._core.decorators.registry import DEFAULT_QUEUE
 from effectlog._core.decorators.spec import TaskSpec
@@ -29,9 +30,6 @@ from effectlog._core.runs.records import Unreadable
 from effectlog.codec import Codec
 from effectlog.django.project import enqueue, get_log
 from effectlog.store.rows import StoredRun
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
 
 _BACKPORT = django.VERSION < (6,) or "django_tasks" in settings.INSTALLED_APPS
 _base, _backends, _signals, _errors = (

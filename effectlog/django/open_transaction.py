@@ -8,7 +8,7 @@ import time
 import weakref
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from asgiref.sync import AsyncToSync
 from django.core.exceptions import ObjectDoesNotExist
@@ -16,14 +16,12 @@ from django.db import OperationalError
 
 from effectlog import ConfigurationError
 from effectlog._base.error_info import with_causes
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.context import attempt_or_none
 from effectlog._core.engine.engine import Runtime
 from effectlog._core.features.once.marks import joined_runs
 from effectlog._core.runs.plain_call import AFTER_ATOMIC
 from effectlog.store import caller_locks
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
 
 _LOOK_EVERY = 0.25
 """Seconds between two searches for blocked sessions. A shorter call makes none."""

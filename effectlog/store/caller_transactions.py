@@ -6,14 +6,12 @@ These helpers never begin, commit or roll back. They recognize connections by du
 from __future__ import annotations
 
 import inspect
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Coroutine
+from typing import Any, TypeVar
 
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
 from effectlog.store.rules.late_outcomes import is_late_outcome
-
-if TYPE_CHECKING:
-    from collections.abc import Coroutine
 
 T = TypeVar("T")
 

@@ -7,14 +7,12 @@ A store applies a batch of commands in one transaction. If a command's precondit
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from msgspec import Struct, field
 
-if TYPE_CHECKING:
-    from effectlog._base.model import AttemptOutcome, ErrorInfo, MarkKind, Policy, RunState
-    from effectlog.store.rows import EffectRow, MarkRow, NewRun, Question, RequestClock, RunEnd, StoredRun
-
+from effectlog._base.model import AttemptOutcome, ErrorInfo, MarkKind, Policy, RunState
+from effectlog.store.rows import EffectRow, MarkRow, NewRun, Question, RequestClock, RunEnd, StoredRun
 
 # --- Runs and effects ---------------------------------------------------------------------------------------
 

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from effectlog._base.model import EffectState, ErrorInfo, RunState
 from effectlog._base.validation import MOST
 from effectlog.errors import ConfigurationError
-from effectlog.store.protocol import OPTIONAL_READS, Backlog, FailureRow, RunFilter, RunOutline
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from effectlog.store.protocol import KeepsKeys, Store
-    from effectlog.store.rows import EffectRow, MarkRow, Place, StoredDoubt, StoredRun, StoredSummary
+from effectlog.store.protocol import (
+    OPTIONAL_READS,
+    Backlog,
+    FailureRow,
+    KeepsKeys,
+    RunFilter,
+    RunOutline,
+    Store,
+)
+from effectlog.store.rows import EffectRow, MarkRow, Place, StoredDoubt, StoredRun, StoredSummary
 
 
 class OptionalReads:

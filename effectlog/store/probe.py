@@ -9,21 +9,16 @@ from __future__ import annotations
 
 import contextlib
 import uuid
-from typing import TYPE_CHECKING, Protocol, TypeVar, runtime_checkable
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Protocol, TypeVar, runtime_checkable
 
 from effectlog._base.model import AttemptOutcome, Policy, RunState
+from effectlog.clock import Clock
 from effectlog.errors import EffectLogError, StoreRefused
 from effectlog.store import commands as c
-from effectlog.store.protocol import RemembersProof
-from effectlog.store.rows import NewRun, RequestClock
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
-
-    from effectlog.clock import Clock
-    from effectlog.store.commands import Command, Outcome
-    from effectlog.store.protocol import Store
-    from effectlog.store.rows import RunRow, StoredRun
+from effectlog.store.commands import Command, Outcome
+from effectlog.store.protocol import RemembersProof, Store
+from effectlog.store.rows import NewRun, RequestClock, RunRow, StoredRun
 
 T = TypeVar("T")
 

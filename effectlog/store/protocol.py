@@ -7,31 +7,29 @@ durable by the time ``apply`` returns. Methods raise only ``StoreError``.
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, cast, runtime_checkable
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from os import PathLike
+from typing import Any, Protocol, TypeAlias, cast, runtime_checkable
 
 from msgspec import Struct, structs
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-    from contextlib import AbstractAsyncContextManager, AbstractContextManager
-    from os import PathLike
-
-    from effectlog._base.model import RunState
-    from effectlog.clock import Clock
-    from effectlog.store.commands import Command, Outcome, Renew, Subscription
-    from effectlog.store.rows import (
-        EffectRow,
-        LimitRow,
-        MarkRow,
-        Place,
-        RunEnd,
-        RunRow,
-        ScheduleRow,
-        StoredDoubt,
-        StoredRun,
-        StoredSummary,
-    )
-    from effectlog.store.working_set import KeyRow
+from effectlog._base.model import RunState
+from effectlog.clock import Clock
+from effectlog.store.commands import Command, Outcome, Renew, Subscription
+from effectlog.store.rows import (
+    EffectRow,
+    LimitRow,
+    MarkRow,
+    Place,
+    RunEnd,
+    RunRow,
+    ScheduleRow,
+    StoredDoubt,
+    StoredRun,
+    StoredSummary,
+)
+from effectlog.store.working_set import KeyRow
 
 
 class RunFilter(Struct, frozen=True):
@@ -255,7 +253,7 @@ class Concurrent(Protocol):
         ...
 
 
-Apply: TypeAlias = "Callable[[Sequence[Command]], list[Outcome]]"
+Apply: TypeAlias = Callable[[Sequence[Command]], list[Outcome]]
 
 
 class Threaded(Protocol):

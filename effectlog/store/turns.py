@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import math
 import time
-from typing import TYPE_CHECKING, Protocol, runtime_checkable
+from collections.abc import Callable, Iterable, Sequence
+from typing import Protocol, runtime_checkable
 
 from msgspec import Struct
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from effectlog.store.commands import Claim
-    from effectlog.store.protocol import Due, Store
-    from effectlog.store.rows import StoredRun
+from effectlog.store.commands import Claim
+from effectlog.store.protocol import Due, Store
+from effectlog.store.rows import StoredRun
 
 
 class Claimant(Struct, frozen=True):

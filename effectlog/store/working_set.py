@@ -2,31 +2,27 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby, islice
 from json import dumps
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from effectlog._base.model import MarkKind, RunState
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-
-    from effectlog._base.model import ErrorInfo
-    from effectlog.store import commands as c
-    from effectlog.store.rows import (
-        AttemptRow,
-        EffectRow,
-        LimitRow,
-        MarkRow,
-        NewRun,
-        RunRow,
-        ScheduleRow,
-        WaitRow,
-    )
+from effectlog._base.model import ErrorInfo, MarkKind, RunState
+from effectlog.store import commands as c
+from effectlog.store.rows import (
+    AttemptRow,
+    EffectRow,
+    LimitRow,
+    MarkRow,
+    NewRun,
+    RunRow,
+    ScheduleRow,
+    WaitRow,
+)
 
 IdempotencyKey = tuple[str, str]
 """(scope, key)"""

@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
-from effectlog.clock import in_seconds
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog.clock import Duration
+from effectlog.clock import Duration, in_seconds
 
 
 class MovableClock:

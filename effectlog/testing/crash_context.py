@@ -5,19 +5,16 @@ from __future__ import annotations
 import contextlib
 import pickle
 import sys
+from collections.abc import Iterable, Mapping
 from contextvars import Context, ContextVar, copy_context
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from effectlog._base.internals.context_reads import watching_reads
 from effectlog._core import carried, context
+from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.worker.execute_attempt import RunningAttempts
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog.store.rows import StoredRun
+from effectlog.store.rows import StoredRun
 
 _later: ContextVar[LostContext] = ContextVar("effectlog_later_attempt")
 _CARRIED = ""

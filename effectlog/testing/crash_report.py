@@ -6,26 +6,22 @@ import asyncio
 import contextlib
 import re
 from collections import Counter
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from effectlog._base.error_info import type_name
-from effectlog._base.model import WORKER_LOST, EffectState, Policy, RunState
+from effectlog._base.model import WORKER_LOST, EffectState, Policy, RunRecord, RunState
+from effectlog._core.context import Request
+from effectlog._core.decorators.spec import EffectSpec
 from effectlog._tools.operator.formats import awaited
 from effectlog.errors import EffectConflict
+from effectlog.store.rows import StoredRun
 from effectlog.store.rules.undo import PREFIX
 from effectlog.testing.crash_runs import MAIN, UNDO, is_undo, label, name_of, undo_name
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-
-    from effectlog._base.model import RunRecord
-    from effectlog._core.context import Request
-    from effectlog._core.decorators.spec import EffectSpec
-    from effectlog.store.rows import StoredRun
-
-    Runs: TypeAlias = Mapping[str, RunRecord]
-    """The followed runs of one round, by name."""
+Runs: TypeAlias = Mapping[str, RunRecord]
+"""The followed runs of one round, by name."""
 
 
 LOST_ANSWER = "lost answer"

@@ -8,16 +8,15 @@ the test advances. ``crash_matrix`` provides the function of the same name.
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from importlib import import_module
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from pathlib import Path
-
+if TYPE_CHECKING:  # pytest loads this module in every project that has effectlog installed.
     from effectlog import EffectLog
     from effectlog.testing import CountingDestination, MovableClock
 

@@ -4,33 +4,29 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from enum import StrEnum
 from functools import partial
 from hashlib import blake2b
 from inspect import isawaitable
 from math import isfinite
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 from urllib.parse import parse_qsl
 
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.exceptions import HTTPException
+from starlette.requests import Request
 from starlette.responses import PlainTextResponse
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from effectlog._base.printable import printable
 from effectlog._base.validation import is_storable
 from effectlog._core.runs.doubts import Kind
 from effectlog._core.runs.send import not_found
+from effectlog._core.runs.service import RunService
 from effectlog._tools.operator.parsing import read_json
 from effectlog.errors import ConfigurationError, RunNotFound
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Mapping
-
-    from starlette.requests import Request
-    from starlette.types import ASGIApp, Message, Receive, Scope, Send
-
-    from effectlog._core.runs.service import RunService
-    from effectlog.store.rows import StoredRun
+from effectlog.store.rows import StoredRun
 
 
 class Action(StrEnum):
@@ -51,7 +47,7 @@ class Action(StrEnum):
 EXTRA_ACTIONS = frozenset({Action.PAUSE_DESTINATION, Action.ERASE})
 """Actions that are off by default, because an ``authorize`` written before them may allow everything."""
 
-Authorize: TypeAlias = "Callable[[Request, str, str], str | Awaitable[str | None] | None]"
+Authorize: TypeAlias = Callable[[Request, str, str], str | Awaitable[str | None] | None]
 """``authorize(request, action, name)`` returns the user name to store with decisions, or None to deny.
 
 ``name`` is the name of the effect, task or rate limit, or empty if the action applies to all of them.

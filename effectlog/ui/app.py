@@ -4,25 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from functools import partial
-from typing import TYPE_CHECKING
 
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
+from starlette.requests import Request
+from starlette.responses import Response
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
 from effectlog.errors import ConfigurationError, EffectLogError, RunNotFound
+from effectlog.log import EffectLog
 from effectlog.ui import decisions, one_run, overview, runs
-from effectlog.ui.access import EXTRA_ACTIONS, Action, Guard
+from effectlog.ui.access import EXTRA_ACTIONS, Action, Authorize, Guard
 from effectlog.ui.render import render
-
-if TYPE_CHECKING:
-    from starlette.requests import Request
-    from starlette.responses import Response
-
-    from effectlog.log import EffectLog
-    from effectlog.ui.access import Authorize
 
 _FORM = ["GET", "POST"]
 _ROUTES = [

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
-from typing import TYPE_CHECKING
 
 from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
 
 from effectlog._base.model import Applied, NotApplied
 from effectlog._core.keys import operation_id
@@ -13,7 +15,8 @@ from effectlog._core.runs.doubts import compared, doubt_record
 from effectlog._core.runs.resolve import decision, effect_of
 from effectlog._tools.operator.doubts import expected, like_earlier
 from effectlog.errors import ActionRefused, DecodingError, EncodingError, NotInDoubt
-from effectlog.store.rows import StoredDoubt
+from effectlog.log import EffectLog
+from effectlog.store.rows import EffectRow, StoredDoubt, StoredRun
 from effectlog.ui.access import (
     WITH_A_VALUE,
     Action,
@@ -26,16 +29,6 @@ from effectlog.ui.access import (
     number,
 )
 from effectlog.ui.render import page, redirect
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from starlette.requests import Request
-    from starlette.responses import Response
-
-    from effectlog.log import EffectLog
-    from effectlog.store.rows import EffectRow, StoredRun
-
 
 _PAGE = 50
 

@@ -2,33 +2,28 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, NamedTuple
 
-from effectlog._base.model import MarkKind, Policy, RunState
+from starlette.requests import Request
+from starlette.responses import Response
+
+from effectlog._base.model import MarkKind, Policy, RunRecord, RunState
 from effectlog._base.printable import listed
 from effectlog._core.features.children.tree import below
+from effectlog._core.runs.service import RunService
 from effectlog._tools.operator.formats import ago, effect_state, totals
 from effectlog._tools.operator.run_notes import notes_about, wait_of
 from effectlog._tools.operator.undo_progress import progress_of
 from effectlog.clock import utc
 from effectlog.errors import RunNotFound
+from effectlog.log import EffectLog
+from effectlog.store.rows import StoredSummary
 from effectlog.ui.access import Action, Visitor
 from effectlog.ui.overview import why_no_retry
 from effectlog.ui.render import page
 from effectlog.ui.timeline import Timeline
 from effectlog.ui.words import plain
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
-
-    from starlette.requests import Request
-    from starlette.responses import Response
-
-    from effectlog._base.model import RunRecord
-    from effectlog._core.runs.service import RunService
-    from effectlog.log import EffectLog
-    from effectlog.store.rows import StoredSummary
-
 
 _RELATIVES = 50
 _NAMED = 3

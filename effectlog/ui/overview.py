@@ -3,33 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Iterable
+from datetime import datetime
+from typing import NamedTuple
 
 from msgspec.structs import replace
 from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
 
 from effectlog._base.error_info import is_final, type_name
 from effectlog._base.model import ErrorInfo, RunState, error_path
 from effectlog._core.runs.records import folded
+from effectlog._core.runs.service import RunService
 from effectlog._core.worker.worker_status import worker_of
 from effectlog._tools.doctor.examination import about_unreadable, unreadable
 from effectlog._tools.operator.workers import known_tasks, pauses, unserved_queues, workers_of
 from effectlog.clock import utc
 from effectlog.errors import EffectRejected
+from effectlog.log import EffectLog
 from effectlog.store.protocol import FailureRow, RunFilter
 from effectlog.ui.access import Action, Visitor, digest, fields
 from effectlog.ui.render import page, redirect
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from datetime import datetime
-
-    from starlette.requests import Request
-    from starlette.responses import Response
-
-    from effectlog._core.runs.service import RunService
-    from effectlog.log import EffectLog
-
 
 _DOUBTS = 50
 _CAUSES = 50

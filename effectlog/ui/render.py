@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
+from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse
 
 from effectlog._base.model import RunState
@@ -16,16 +18,10 @@ from effectlog._base.printable import counted, listed, moment, printable
 from effectlog._core.keys import operation_id
 from effectlog._core.runs.records import jsonable
 from effectlog._tools.operator.formats import ago, effect_state, pace, why_replayed
+from effectlog.log import EffectLog
 from effectlog.store.protocol import RunFilter
 from effectlog.ui import words
 from effectlog.ui.access import Action, Visitor, digest
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from starlette.requests import Request
-
-    from effectlog.log import EffectLog
 
 _MOST_NEEDY = 99
 

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
 
 from effectlog._base.inputs import BLANKS
 from effectlog._base.model import RunState
@@ -18,27 +21,17 @@ from effectlog._core.runs.erase import erase, plan_erasure
 from effectlog._core.runs.find import RUN_ID, bulk_filter, run_filter
 from effectlog._core.runs.records import folded, run_summary
 from effectlog._core.runs.resolve import named_effect
-from effectlog._core.runs.service import side_by_side
+from effectlog._core.runs.service import RunService, side_by_side
 from effectlog._tools.operator.parsing import read_id
 from effectlog._tools.operator.run_notes import notes_about
 from effectlog._tools.operator.run_search import ids_like, may_name_a_run, runs_keyed_like
 from effectlog.errors import ActionRefused, NotInDoubt
 from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import StoredSummary
 from effectlog.ui.access import Action, Visitor, agreed, digest, fields, number
-from effectlog.ui.overview import MOST, cause_of, count
+from effectlog.ui.overview import MOST, Cause, cause_of, count
 from effectlog.ui.render import page, redirect
 from effectlog.ui.words import error_text
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from starlette.requests import Request
-    from starlette.responses import Response
-
-    from effectlog._core.runs.service import RunService
-    from effectlog.store.rows import StoredSummary
-    from effectlog.ui.overview import Cause
-
 
 _PAGE = 50
 

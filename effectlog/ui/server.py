@@ -11,12 +11,14 @@ import os
 import secrets
 import signal
 import socket
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, RedirectResponse
+from starlette.types import ASGIApp, Receive, Scope, Send
 
+from effectlog.log import EffectLog
 from effectlog.ui import _lacks_extra
 from effectlog.ui.access import EXTRA_ACTIONS, Action
 from effectlog.ui.app import asgi
@@ -25,13 +27,6 @@ try:
     import uvicorn
 except ModuleNotFoundError as missing:
     raise _lacks_extra(missing) from missing
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from starlette.types import ASGIApp, Receive, Scope, Send
-
-    from effectlog.log import EffectLog
 
 
 _ENDS = (signal.SIGTERM, signal.SIGINT)

@@ -4,19 +4,15 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter
+from collections.abc import Iterator
 from datetime import datetime
 from itertools import groupby, zip_longest
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-from effectlog._base.model import MarkKind
+from effectlog._base.model import MarkKind, RunRecord
 from effectlog._base.printable import counted
 from effectlog._tools.operator.formats import effect_state
 from effectlog.ui.words import plain
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from effectlog._base.model import RunRecord
 
 _NARROWEST = 0.8
 """The minimum width that keeps a bar visible, as a percentage of the axis."""

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from effectlog._base.model import ErrorInfo
+from effectlog._base.model import ErrorInfo
 
 _TERMS = {
     "timed_out": "timed out",

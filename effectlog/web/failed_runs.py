@@ -2,25 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from effectlog._base.model import EffectState, RunState
+from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.features.children.tree import handles_failure
 from effectlog._core.features.once.marks import joined_runs
-from effectlog._core.runs.run import is_caused_by, results_of
+from effectlog._core.runs.run import Run, is_caused_by, results_of
+from effectlog._core.runs.service import RunService
 from effectlog.errors import RunFailed
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
-from effectlog.store.rows import RunEnd
+from effectlog.store.rows import RunEnd, StoredRun
 from effectlog.store.rules.undo import begun_mark
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog._core.runs.run import Run
-    from effectlog._core.runs.service import RunService
-    from effectlog.store.rows import StoredRun
 
 
 class RequestRuns:

@@ -7,32 +7,28 @@ import inspect
 import logging
 import math
 import sys
+from collections.abc import Callable, Mapping
 from functools import partial
 from http.client import responses
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
 from starlette.middleware import Middleware
+from starlette.requests import Request
 from starlette.responses import JSONResponse
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from effectlog import errors
 from effectlog._base.caused_by import CausedBy
 from effectlog._base.error_info import as_run_failed
 from effectlog._base.printable import one_line
 from effectlog._base.user_warnings import without_keys
+from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.runs.request_deadline import RunUnderWay, request_runs
 from effectlog._core.runs.run import is_caused_by
 from effectlog.web.failed_runs import RequestRuns
 from effectlog.web.key import HEADER, KEYS, BadKeyError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from starlette.applications import Starlette
-    from starlette.requests import Request
-    from starlette.types import ASGIApp, Message, Receive, Scope, Send
-
-    from effectlog._core.decorators.spec import TaskSpec
 
 logger = logging.getLogger("effectlog")
 

@@ -7,6 +7,7 @@ outline; events are written to the left of their span.
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 import matplotlib as mpl
@@ -16,8 +17,6 @@ import matplotlib.pyplot as plt
 from matplotlib.patches import Rectangle
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from matplotlib.axes import Axes
 
 Rows = list[tuple[int, dict[str, Any]]]

@@ -10,18 +10,15 @@ import multiprocessing
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pool_app
 import pytest
 from joblib.externals.loky import reusable_executor
 
 from effectlog import EffectLog, durable_task
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 @pytest.fixture(autouse=True)

@@ -7,12 +7,11 @@ from typing import TYPE_CHECKING, cast
 
 from effectlog import EffectLog, durable_task, effect, operation_id
 from effectlog.store.from_url import resolve_store
-from effectlog.testing.crash_points import kill_this_process, stopping
+from effectlog.testing.crash_points import Boundary, kill_this_process, stopping
 from effectlog.testing.destinations import send
 
 if TYPE_CHECKING:
     from effectlog.store.protocol import Store
-    from effectlog.testing.crash_points import Boundary
 
 
 @effect(key="payout:{invoice}", approval="Pay {cents} cents for {invoice}?")

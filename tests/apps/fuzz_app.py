@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import datetime as dt  # noqa: TC003 - the command line resolves it
+import datetime as dt
 
 from effectlog import durable_task
 

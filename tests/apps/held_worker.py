@@ -5,13 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from typing import TYPE_CHECKING
+from multiprocessing.connection import Connection
 
 from effectlog import EffectLog, durable_task, effect
 from effectlog.store.protocol import threaded
-
-if TYPE_CHECKING:
-    from multiprocessing.connection import Connection
 
 
 @effect(key="hold")

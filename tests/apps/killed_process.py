@@ -6,7 +6,8 @@ import asyncio
 import os
 import signal
 import sys
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 from support.callers import AWAITED
 from support.orders import insert, is_awaited, is_postgres, set_hook, ship, task_for
@@ -17,9 +18,6 @@ from effectlog.store.postgres.user_transactions.effect_transactions import (
     OpenTransaction as PostgresTransaction,
 )
 from effectlog.store.sqlite.transaction import OpenTransaction as SqliteTransaction
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 def die(*_: Any) -> None:

@@ -5,13 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 from effectlog import Destination, EffectLog, Rate, current_attempt, durable_task, effect
 from effectlog._core.effects import call
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 RATE = Rate(int(os.environ.get("REQUESTS_A_SECOND", "100")), per=1, burst=int(os.environ.get("BURST", "20")))
 API = Destination("counted", rate=RATE)

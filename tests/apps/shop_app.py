@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from dataclasses import dataclass
 from datetime import date
-from decimal import Decimal  # noqa: TC003 - resolved at run time, as everywhere in this module
+from decimal import Decimal
 from pathlib import Path
 
 from effectlog import Retry, durable_task, effect

@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import sqlite3
 import time
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from multiprocessing.synchronize import Barrier
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -16,11 +19,6 @@ from effectlog import EffectLog, durable_task
 from effectlog._core.runs.enqueue import Enqueuer
 from effectlog.store import commands as c
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    import sqlite3
-    from collections.abc import Sequence
-    from multiprocessing.synchronize import Barrier
 
 NAME = "ticks"
 

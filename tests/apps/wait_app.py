@@ -6,15 +6,12 @@ import asyncio
 import os
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from effectlog import EffectLog, durable_task, effect, signal, sleep
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.sqlite.store import SqliteStore
-from effectlog.testing.crash_points import stopping
-
-if TYPE_CHECKING:
-    from effectlog.testing.crash_points import Boundary
+from effectlog.testing.crash_points import Boundary, stopping
 
 LEASE = 2.0
 

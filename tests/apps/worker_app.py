@@ -12,8 +12,10 @@ import os
 import signal
 import time
 import warnings
+from collections.abc import Sequence
+from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from support.platforms import accept_signals, append, die
 from support.platforms import send as send_signal
@@ -23,11 +25,6 @@ from effectlog._core.worker import maintenance, shutdown
 from effectlog.store import commands
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing import destinations
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from multiprocessing.connection import Connection
-
 
 TIMEOUT = 1.0
 """Seconds that the timed tasks and effects may take."""

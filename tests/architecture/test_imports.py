@@ -9,16 +9,13 @@ import ast
 import re
 import subprocess
 import sys
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
 from effectlog._compat.earlier_paths import TODAY
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
 
 PACKAGE = Path(__file__).parents[2] / "effectlog"
 MODULES = sorted(PACKAGE.rglob("*.py"))

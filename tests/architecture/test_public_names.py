@@ -5,6 +5,10 @@ from __future__ import annotations
 import copy
 import inspect
 import pickle
+import subprocess
+import sys
+import typing
+from importlib import import_module
 
 import pytest
 
@@ -49,6 +53,30 @@ def test_classes_name_the_path_that_users_import() -> None:
         "JsonCodec": "effectlog.codec.json_codec",
     }
     assert pickle.loads(pickle.dumps(effectlog.RunState.HELD)) is effectlog.RunState.HELD
+
+
+@pytest.mark.parametrize(
+    "module",
+    ["", ".clients.failures", ".codec", ".destinations", ".store.sqlite", ".sync", ".testing"],
+)
+def test_the_type_hints_of_public_classes_resolve(module: str) -> None:
+    """pydantic and FastAPI read them at run time."""
+    home = import_module(f"effectlog{module}")
+    classes = [value for name in home.__all__ if inspect.isclass(value := getattr(home, name))]
+    assert classes
+    for cls in classes:
+        assert typing.get_type_hints(cls).keys() >= inspect.get_annotations(cls).keys()
+
+
+def test_a_stored_record_is_read_by_a_process_that_has_not_named_its_class() -> None:
+    """The package loads the records lazily, and the codec triggers no import."""
+    value = [effectlog.RunState.HELD, effectlog.Applied(1)]
+    script = f"""
+import sys, effectlog
+assert "effectlog._base.model" not in sys.modules
+print(effectlog.JsonCodec().decode({effectlog.JsonCodec().encode(value)!r}))
+"""
+    assert subprocess.check_output([sys.executable, "-c", script], text=True).strip() == str(value)
 
 
 def test_except_exception_does_not_catch_a_control_signal() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import inspect
 import re
-from typing import TYPE_CHECKING
+from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
@@ -13,9 +13,6 @@ import pytest
 from effectlog import ConfigurationError, EffectLog, Run, Within, Worker
 from effectlog.log import SyncLog
 from effectlog.sync import SyncRun, SyncWithin, SyncWorker
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 TWINS = {EffectLog: SyncLog, Run: SyncRun, Worker: SyncWorker, Within: SyncWithin}
 ONLY_ASYNC = {

@@ -11,18 +11,16 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from collections.abc import Callable
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
 from benchmarks.failure_window.judging import counts, judge
 from benchmarks.failure_window.scenarios import CASES, Act, Case
 from benchmarks.throughput.embedded import in_sequence
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 ROOT = Path(__file__).parents[2]
 ALL = tuple(dict.fromkeys(case.row for case in CASES))

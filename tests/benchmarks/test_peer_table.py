@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import sqlite3
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 
@@ -15,9 +15,6 @@ from benchmarks.peers.report import Report
 from benchmarks.peers.rows import BEFORE, LIMIT, OURS, ROWS, Sizes, one_round
 from benchmarks.throughput import floor
 from benchmarks.throughput.figures import Rate
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 SIZES = Sizes(runs=2000, effects=1000, samples=25)
 SLOW = replace(ours.PEER, packages=("slow",), runs_divisor=4)

@@ -7,16 +7,14 @@ import os
 import shlex
 import subprocess
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import httpx
 import pytest
 from support.platforms import NO_PTY, not_on_windows
+from support.terminal import Terminal
 
 from effectlog import Applied, EffectLog, EffectLogWarning, RunHeld
-
-if TYPE_CHECKING:
-    from support.terminal import Terminal
 
 MODULE = """
 from effectlog import Retry, durable_task, effect

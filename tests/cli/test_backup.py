@@ -5,15 +5,12 @@ from __future__ import annotations
 import sqlite3
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import psycopg
 import pytest
 from support.postgres_server import copied_database
 from support.released_stores import FOLDER, SAMPLES, restored
-
-if TYPE_CHECKING:
-    from support.terminal import Terminal
+from support.terminal import Terminal
 
 
 def dump(path: str | Path) -> list[str]:

@@ -7,8 +7,9 @@ import dataclasses
 import itertools
 import re
 import sys
+from collections.abc import Iterator
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 import shop_app
@@ -22,9 +23,6 @@ from effectlog._core.effects import replay
 from effectlog._core.worker import outcome as stop_reason
 from effectlog.codec import JsonCodec
 from effectlog.store.commands import EndAttempt
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 async def test_a_quiet_store_is_healthy(terminal):

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from click.testing import CliRunner
+from support.terminal import Terminal
 
 from effectlog import durable_task, effect
 from effectlog.cli.main import COMMANDS, GROUPS, command_line
-
-if TYPE_CHECKING:
-    from support.terminal import Terminal
 
 MANY = 60
 

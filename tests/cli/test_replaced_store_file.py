@@ -6,16 +6,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 import shop_app
 from support.platforms import NO_MOVE, not_on_windows
 
 from effectlog import EffectLog, StoreError
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 pytestmark = not_on_windows(NO_MOVE)
 

@@ -5,16 +5,13 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import subprocess
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 import wait_app
 from support.platforms import NO_BASH, not_on_windows
 
-from effectlog import EffectRejected, QuestionRecord, Retry, RunState, durable_task, effect
-
-if TYPE_CHECKING:
-    from effectlog import Run
+from effectlog import EffectRejected, QuestionRecord, Retry, Run, RunState, durable_task, effect
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])

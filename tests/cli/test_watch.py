@@ -8,16 +8,14 @@ import re
 import signal
 import sys
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+import pytest
 import shop_app
 from support.platforms import NO_PTY, not_on_windows
+from support.terminal import Terminal
 
 from effectlog.cli import output
-
-if TYPE_CHECKING:
-    import pytest
-    from support.terminal import Terminal
 
 SOON = 20.0
 

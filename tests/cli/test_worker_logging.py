@@ -7,16 +7,14 @@ import json
 import logging
 import re
 import signal
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import aiosqlite
 import pytest
 
 from effectlog import EffectLog, durable_task
 from effectlog.cli.worker import JsonLines
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 APP = """
 import logging, warnings

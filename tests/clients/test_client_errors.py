@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 import requests
@@ -13,9 +14,6 @@ from effectlog._base.contract import Verdict
 from effectlog._core.clients.read_errors import may_be_5xx
 from effectlog.clients.failures import CARD_DECLINED_STRIPE
 from effectlog.destinations import CHECKOUT_COM, GOCARDLESS, RESEND, SES, STRIPE
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 stripe = pytest.importorskip("stripe")
 botocore_session = pytest.importorskip("botocore.session")

@@ -6,8 +6,10 @@ import json
 import threading
 import urllib.error
 import urllib.request
+from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import botocore.exceptions
 import botocore.session
@@ -21,10 +23,6 @@ from support.final_errors import caught_twice
 
 from effectlog import EffectLog, EffectLogWarning
 from effectlog.clients.failures import CARD_DECLINED_STRIPE
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 KEY = "sk_test_" + "hush"
 BODY = {

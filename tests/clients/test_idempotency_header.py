@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import base64
 import pickle
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from email.message import EmailMessage
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import httpx
 import httpx2
@@ -24,9 +25,6 @@ from effectlog.clients.smtp import stamp
 from effectlog.clients.stripe import request_options
 from effectlog.destinations import CHECKOUT_COM, SES, SQUARE, STRIPE
 from effectlog.store.rows import RequestClock
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 FIRST = RequestClock(datetime(2026, 11, 5, 12, 30, 15, tzinfo=UTC).timestamp(), boot=1.0, boot_id="a boot")
 

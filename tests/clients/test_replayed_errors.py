@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import smtplib
 import socket
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import aiohttp
 import httpx
@@ -18,9 +19,6 @@ from effectlog import EffectLog, effect
 from effectlog._core.effects.error_fields import read_fields, stored_fields
 from effectlog.clients.failures import NOT_SENT, REFUSED_SMTP
 from effectlog.codec import JsonCodec
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 __all__ = ["providers"]
 

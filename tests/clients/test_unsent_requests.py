@@ -10,13 +10,14 @@ import sys
 import urllib.error
 import urllib.request
 import xmlrpc.client
+from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing, contextmanager
 from contextvars import ContextVar
 from email.message import EmailMessage
 from functools import partial
 from multiprocessing import get_context
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import aiohttp
 import anyio.to_process
@@ -47,9 +48,6 @@ from effectlog.clients.failures import (
     REFUSED_SMTP,
 )
 from effectlog.destinations import STRIPE
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
 
 NO_SUCH_HOST = "http://no-such-host.invalid"
 

@@ -10,8 +10,10 @@ import subprocess
 import sys
 import threading
 import types
+from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import httpx
 import markupsafe
@@ -27,10 +29,6 @@ from effectlog._core.runs.records import jsonable
 from effectlog.codec import JsonCodec, convert, fingerprint, for_first_caller, misfit
 from effectlog.errors import DecodingError, EncodingError
 from effectlog.ui import asgi
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 codec = JsonCodec()
 

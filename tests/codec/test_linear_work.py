@@ -6,18 +6,16 @@ import json
 import random
 import sys
 from collections import OrderedDict
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import Any, TypedDict
 
 import pytest
 
 from effectlog import EffectLog, EncodingError, Retry, RunFailed, durable_task, effect
 from effectlog.codec import JsonCodec, fingerprint, misfit
 from effectlog.codec.json_codec import Tagger, to_sorted_ascii
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 CODEC = JsonCodec()
 CALLS_PER_PART = 60

@@ -5,7 +5,9 @@ from __future__ import annotations
 import dataclasses
 import subprocess
 import sys
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
 
 import pytest
 from sqlalchemy import ForeignKey, create_engine, event, text
@@ -16,10 +18,6 @@ from sqlmodel import Field, SQLModel
 from effectlog import EffectLog, EncodingError, Retry, RunFailed, durable_task, effect
 from effectlog._core.keys.template import KeyTemplate
 from effectlog.codec import fingerprint, register
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 
 class Base(DeclarativeBase):

@@ -8,16 +8,14 @@ import socket
 import sys
 import threading
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from codec_samples import Colour, DictKind, Item, ListKind, NumberKind, OwnNew
 
 from effectlog.codec import JsonCodec, classes, register
 from effectlog.errors import EncodingError
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 codec = JsonCodec()
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import urllib.error
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
 import httpx
 import pytest
@@ -31,9 +32,6 @@ from effectlog.destinations import (
     by_code,
     read_answer,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 APPLIED, NOT_APPLIED, IN_FLIGHT, UNKNOWN, KEY_MISUSED = (
     Verdict.APPLIED,

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Iterator
 from email import message_from_bytes
-from typing import TYPE_CHECKING, Any
+from email.message import Message
+from pathlib import Path
+from typing import Any
 
 import pytest
 from aiosmtpd.controller import Controller
 from django_project import Project, build
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from email.message import Message
-    from pathlib import Path
 
 
 @pytest.fixture(scope="session")

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import signal
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import django
 import pytest
-from django_project import PAGE, read_until
+from django_project import PAGE, Project, read_until
 from support.snippets import code_blocks
 
 from effectlog import EffectLog, RunFailed
-
-if TYPE_CHECKING:
-    from django_project import Project
 
 ALIASES = """
 from effectlog import Retry

@@ -6,18 +6,14 @@ import random
 import signal
 import time
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
 import pytest
-from django_project import read_until
+from django_project import Project, read_until
 
 from effectlog import Applied, EffectLog, NotApplied
 from effectlog.testing import CountingDestination
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from django_project import Project
 
 WORKER = ("manage.py", "effectlog_worker")
 

@@ -6,16 +6,13 @@ import signal
 import subprocess
 import sys
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
-from django_project import PAGE, read_until
+from django_project import PAGE, Project, read_until
 from support.snippets import code_blocks
 
 from effectlog import EffectLog
-
-if TYPE_CHECKING:
-    from django_project import Project
 
 WITHOUT_PYTEST_DJANGO = """
 import django, pytest

@@ -12,11 +12,11 @@ import socket
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from contextlib import closing
 from functools import cache
 from http.client import HTTPConnection
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 import pytest
@@ -25,9 +25,6 @@ from support.snippets import code_blocks, run_snippet, snippets
 from support.terminal import Terminal
 
 from effectlog.cli.main import command_line
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"

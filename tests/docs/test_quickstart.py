@@ -12,18 +12,15 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import httpx
 import pytest
 from support import ROOT
 from support.platforms import WINDOWS, Process
 from support.snippets import code_blocks
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
 
 PAGE, ON_WINDOWS = (ROOT / "docs" / "quickstart.md").read_text(encoding="utf-8").split("## On Windows")
 SOON = 30.0

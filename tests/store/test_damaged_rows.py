@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 import uuid
 from contextlib import closing
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from support import damage
@@ -17,9 +17,6 @@ from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import NewRun, RequestClock
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 DAMAGE = [
     "UPDATE effectlog_runs SET attempt_outcome = 'vanished' WHERE id = 'bad'",

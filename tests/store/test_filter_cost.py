@@ -6,8 +6,10 @@ from __future__ import annotations
 import itertools
 import json
 import sqlite3
+from collections.abc import AsyncIterator
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import asyncpg
 import pytest
@@ -18,10 +20,6 @@ from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.protocol import RunFilter
 from effectlog.store.sql.statements import find_runs, statements
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-    from pathlib import Path
 
 RUNS = 20_000
 """All of one task, succeeded, and none of them is what the filters below look for."""

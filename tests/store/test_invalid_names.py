@@ -3,15 +3,13 @@ of them."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
 from effectlog import ConfigurationError, EffectLog, RunFailed, durable_task, effect
 from effectlog._core.keys import check_name
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 BAD = ["a\x00b", "a\ud800b", "\udfff"]
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 
 import os
 import tracemalloc
+from collections.abc import Callable
 from contextlib import redirect_stdout
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -15,9 +16,6 @@ from click.testing import CliRunner
 from effectlog import EffectLog, Retry, durable_task, effect
 from effectlog._core.runs import find
 from effectlog.cli.main import command_line
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 RUNS = 6
 SIZE = 900_000

@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
 
 import pytest
 
 from effectlog.errors import StoreRefused
 from effectlog.store import commands as c
-from effectlog.store.probe import prove
+from effectlog.store.probe import DryRunTarget, prove
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import NewRun
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from pathlib import Path
-
-    from effectlog.store.probe import DryRunTarget
 
 
 class Counting(SqliteStore):

@@ -3,7 +3,7 @@ shown."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -12,9 +12,6 @@ from effectlog import EffectLog
 from effectlog.cli.main import command_line
 from effectlog.errors import ConfigurationError
 from effectlog.store.postgres_url import parse_url
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 PARTS = ("hun", "ter")
 

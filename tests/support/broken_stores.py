@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from fnmatch import fnmatch
 from typing import TYPE_CHECKING, Any
 
@@ -10,13 +11,10 @@ from msgspec.structs import replace
 from effectlog._base.model import EffectState, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
-from effectlog.store.rows import RunEnd
+from effectlog.store.rows import EffectRow, RunEnd, StoredDoubt, StoredRun, StoredSummary
 from support.dict_store import Database, DictStore
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from effectlog.store.rows import EffectRow, StoredDoubt, StoredRun, StoredSummary
     from effectlog.store.working_set import WorkingSet
 
 

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from effectlog.store.sqlite import liveness as flock
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 PRELUDE = """
 import asyncio, os, subprocess, sys, time

@@ -6,7 +6,8 @@ import asyncio
 import sqlite3
 from contextlib import closing
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 from effectlog import EffectLog, Retry, StoreError, durable_task, effect
 from effectlog._base.model import AttemptOutcome, Policy, RunState
@@ -15,9 +16,6 @@ from effectlog.codec import JsonCodec
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun, RequestClock
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 FAR = 4000
 """A year; what is due then is as good as never due, and its record says so."""

@@ -11,20 +11,22 @@ import asyncio
 import copy
 import json
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from effectlog._base.model import EffectState, MarkKind, RunState
-from effectlog.clock import SystemClock
+from effectlog.clock import Clock, SystemClock
 from effectlog.errors import StoreError
 from effectlog.store import commands as c
 from effectlog.store.protocol import Due, RunFilter, WorkerRow
 from effectlog.store.rows import (
     FIRST_PLACE,
+    EffectRow,
     LimitRow,
     MarkRow,
+    Place,
     RunEnd,
     RunRow,
     ScheduleRow,
@@ -39,13 +41,6 @@ from effectlog.store.rules import runs as run_rules
 from effectlog.store.rules.execute import execute, needs
 from effectlog.store.sqlite.liveness import NoLiveness
 from effectlog.store.working_set import KeyRow, WorkingSet, mark_id
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from effectlog.clock import Clock
-    from effectlog.store.rows import EffectRow, Place
-
 
 _CLAIMABLE = (RunState.PENDING, RunState.WAITING, RunState.HELD)
 

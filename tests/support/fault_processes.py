@@ -8,19 +8,17 @@ import signal
 import sqlite3
 import subprocess
 import sys
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import fault_app
 
-from effectlog import AttemptOutcome, RunState
+from effectlog import AttemptOutcome, EffectLog, RunRecord, RunState
 from support import APPS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
-
-    from effectlog import EffectLog, RunRecord
     from effectlog.testing import CountingDestination
 
 APP = APPS / "fault_app.py"

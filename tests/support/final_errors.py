@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from effectlog import EffectFailed, Retry, durable_task, effect
-
-if TYPE_CHECKING:
-    from effectlog import EffectLog
+from effectlog import EffectFailed, EffectLog, Retry, durable_task, effect
 
 _given: dict[str, Any] = {}
 

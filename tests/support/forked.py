@@ -10,18 +10,16 @@ from __future__ import annotations
 import multiprocessing
 import os
 import sys
+from collections.abc import Callable
 from functools import cache
 from multiprocessing import forkserver
-from typing import TYPE_CHECKING, Any
+from multiprocessing.connection import Connection
+from multiprocessing.context import BaseContext
+from typing import Any
 
 import pytest
 
 from support.platforms import WINDOWS
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from multiprocessing.connection import Connection
-    from multiprocessing.context import BaseContext
 
 # Modules of tests whose folder is not among those that are run can't be imported there, and are passed over.
 _PRELOADED = ["pytest", "effectlog.cli", "effectlog.store.probe", "effectlog.store.postgres"]

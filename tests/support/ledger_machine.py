@@ -12,24 +12,19 @@ import sqlite3
 import tempfile
 import uuid
 from collections import Counter, defaultdict
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from effectlog._base.model import AttemptOutcome, EffectState, Policy, RunState
 from effectlog.store import commands as c
-from effectlog.store.rows import NewRun, RequestClock
+from effectlog.store.rows import EffectRow, NewRun, RequestClock, StoredRun
 from effectlog.store.sql.reads import load_whole
 from effectlog.store.sqlite import database_file
 from effectlog.store.sqlite.transaction import RunningRuns, apply_batch, read_on
 from effectlog.testing.clock import MovableClock
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog.store.rows import EffectRow, StoredRun
 
 RUN = "run"
 KEYS = ["charge", "charge", "charge", "mail"]

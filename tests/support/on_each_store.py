@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from typing import Any
 
 import pytest
 
-from effectlog import EffectLog
+from effectlog import EffectLog, QuestionRecord, Run, RunRecord
 from support.new_store import new_store
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
-    from pathlib import Path
-
-    from effectlog import QuestionRecord, Run, RunRecord
 
 
 @pytest.fixture(params=["sqlite", "postgres"])

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import sqlite3
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import asyncpg
 import pytest
 
 from support.orders import blocking
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 @pytest.fixture

@@ -6,13 +6,11 @@ import re
 import sqlite3
 from contextlib import closing, suppress
 from datetime import date, datetime
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 from effectlog import Destination, Retry, RunHeld, durable_task, effect
 from support.terminal import Done, Terminal
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 DAY = "2026-11-02"
 TIMES = "09:00 09:20 10:02 10:06 10:12 10:18 10:24 10:30 10:36 11:05 12:00 12:30".split()  # noqa: SIM905

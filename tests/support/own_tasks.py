@@ -7,15 +7,13 @@ would name a thousand tasks.
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Generator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
 from effectlog._core.decorators.registry import _tasks, registered
-
-if TYPE_CHECKING:
-    from collections.abc import Generator
 
 _put_away: dict[str, dict[str, tuple[Any, Any]]] = defaultdict(dict)
 """A file of tests: the registry's entries for its tasks, while none of its tests runs."""

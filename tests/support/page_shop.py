@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
 import pytest
 
-from effectlog import Destination, EffectLogError, Retry, SlowDown, current_log, durable_task, effect
-
-if TYPE_CHECKING:
-    from effectlog import EffectLog
+from effectlog import (
+    Destination,
+    EffectLog,
+    EffectLogError,
+    Retry,
+    SlowDown,
+    current_log,
+    durable_task,
+    effect,
+)
 
 
 class GatewayError(Exception):

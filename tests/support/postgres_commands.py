@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import time
 import uuid
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 import asyncpg
@@ -15,8 +16,6 @@ from effectlog.store import commands as c
 from effectlog.store.rows import NewRun, RequestClock
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Sequence
-
     from effectlog.store.protocol import Store
 
 

@@ -21,17 +21,15 @@ import subprocess
 import tempfile
 import time
 import uuid
+from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlsplit, urlunsplit
 
 import pytest
 
 from effectlog import EffectLog
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 _OTHER_SERVER = "EFFECTLOG_TEST_POSTGRES"
 _OTHER_PROGRAMS = "EFFECTLOG_TEST_POSTGRES_PROGRAMS"

@@ -5,12 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
-from typing import TYPE_CHECKING
+from collections.abc import AsyncIterator
 from urllib.parse import urlsplit, urlunsplit
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
 
 _COMMITS_BY_ITSELF = re.compile(
     rb"(__asyncpg_stmt_\w+__|effectlog_\d+_)\0[^\0]*\n(?:WITH (?:known|saved) AS|COMMIT\0)"

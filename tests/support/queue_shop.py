@@ -10,15 +10,11 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import Self, TypeVar
 
-from effectlog import EffectLog
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog import RunRecord
+from effectlog import EffectLog, RunRecord
 
 T = TypeVar("T")
 PAGE = Path(__file__).parents[2] / "docs" / "keep_your_queue.md"

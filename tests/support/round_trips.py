@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
 
 from support.proxy import Proxy
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 class RoundTrips(Proxy):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -16,13 +17,9 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import pytest
 
-from effectlog import Retry, current_attempt, durable_task, effect, operation_id
+from effectlog import QuestionRecord, Retry, Run, Task, current_attempt, durable_task, effect, operation_id
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator, Sequence
-
-    from effectlog import QuestionRecord, Run, Task
-
     Calls = Sequence[Callable[[], Any]]
 
 AGAIN = Retry(max_attempts=5, delay=0.0, jitter=0.0)

@@ -6,12 +6,9 @@ import asyncio
 import contextlib
 import signal
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import AsyncIterator
 
 from support import APPS
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
 
 PROGRAM = APPS / "stopping_process.py"
 

@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import worker_app
 
-from effectlog import EffectState
+from effectlog import EffectState, Run
 from support import platforms
 from support.forked import prepared
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from effectlog import Run
 
 
 @dataclass(frozen=True)

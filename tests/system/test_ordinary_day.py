@@ -12,9 +12,10 @@ import socket
 import threading
 import uuid
 import warnings
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import httpx
 import pytest
@@ -23,14 +24,9 @@ from aiosmtpd.smtp import SMTP
 from support.on_each_store import log, store
 from support.stripe_server import StripeServer, stripe_server
 
-from effectlog import EffectLogWarning, Retry, durable_task, effect, operation_id
+from effectlog import EffectLog, EffectLogWarning, Retry, durable_task, effect, operation_id
 from effectlog.clients.failures import NOT_SENT
 from effectlog.destinations import STRIPE
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
-
-    from effectlog import EffectLog
 
 __all__ = ["log", "store"]
 

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from support.platforms import WINDOWS
@@ -26,9 +26,6 @@ from effectlog._core.keys.identity import new_run_id
 from effectlog.cli import status
 from effectlog.clock import WALL_CLOCK, SystemClock, utc
 from effectlog.store.sqlite import database_file
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 @effect(key="charge:{order}", in_doubt="hold")

@@ -4,15 +4,11 @@ works."""
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
 import pytest
 
-from effectlog import Retry, RunFailed, durable_task, effect, operation_id
+from effectlog import EffectLog, Retry, RunFailed, durable_task, effect, operation_id
 from effectlog.testing.destinations import send
-
-if TYPE_CHECKING:
-    from effectlog import EffectLog
 
 
 @effect(key="post:{name}")

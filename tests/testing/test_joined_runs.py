@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -19,10 +19,7 @@ from effectlog import (
     signal,
     sleep,
 )
-from effectlog.testing import EffectCount, crash_matrix
-
-if TYPE_CHECKING:
-    from effectlog.testing import CrashReport, CrashResult
+from effectlog.testing import CrashReport, CrashResult, EffectCount, crash_matrix
 
 FAST = Retry(delay=0.0, give_up_on=LookupError)
 JOINED = "matrix.inner 'k'"

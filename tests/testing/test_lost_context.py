@@ -10,8 +10,10 @@ import random
 import subprocess
 import sys
 import threading
+from collections.abc import Iterator
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from opentelemetry import trace
@@ -19,10 +21,6 @@ from opentelemetry import trace
 from effectlog import Retry, current_attempt, current_log, durable_task, effect, operation_id
 from effectlog.codec import JsonCodec
 from effectlog.testing import crash_matrix, run_matrix
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 tenant = ContextVar("tenant", default="default")
 account: ContextVar[str] = ContextVar("account")

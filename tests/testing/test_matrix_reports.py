@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import gc
 import itertools
-from typing import TYPE_CHECKING
+
+import pytest
 
 from effectlog import Destination, Retry, durable_task, effect
 from effectlog._base.model import RunState
 from effectlog.testing import crash_matrix
 from effectlog.testing.crash_report import CrashReport, CrashResult
-
-if TYPE_CHECKING:
-    import pytest
 
 KEYED = Destination("tests/keyed", key_field="Idempotency-Key")
 ONCE = Retry(max_attempts=1)

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
 from effectlog import ConfigurationError, EffectLog, durable_task
-from effectlog.testing import CountingDestination, crash_matrix
-
-if TYPE_CHECKING:
-    from effectlog.testing import MovableClock
+from effectlog.testing import CountingDestination, MovableClock, crash_matrix
 
 
 @durable_task

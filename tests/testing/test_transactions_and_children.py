@@ -6,7 +6,9 @@ from __future__ import annotations
 import itertools
 import pickle
 import sqlite3
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
 
 import asyncpg
 import pytest
@@ -20,14 +22,8 @@ from effectlog import (
     effect,
     operation_id,
 )
-from effectlog.testing import crash_matrix, run_matrix
+from effectlog.testing import CrashReport, crash_matrix, run_matrix
 from effectlog.testing.crash_rounds import places
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from effectlog.testing import CrashReport
 
 FAST = Retry(delay=0.0, jitter=0.0)
 CRASH = ("crash",)

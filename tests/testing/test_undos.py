@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import itertools
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from support.forked import prepared
 
 from effectlog import NotApplied, Retry, RunState, Unknown, durable_task, effect, operation_id
-from effectlog.testing import EffectCount, crash_matrix, crash_rounds
-
-if TYPE_CHECKING:
-    from effectlog.testing import CrashReport, CrashResult
+from effectlog.testing import CrashReport, CrashResult, EffectCount, crash_matrix, crash_rounds
 
 FAST = Retry(delay=0.0, give_up_on=LookupError)
 CRASH = ("crash",)

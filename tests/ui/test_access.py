@@ -6,6 +6,8 @@ import asyncio
 import os
 import re
 import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import httpx
@@ -13,13 +15,10 @@ import pytest
 from axe_playwright_python.async_playwright import Axe
 from support.page_shop import finish, fulfil, greet, pay_out, ship
 
+from effectlog import EffectLog
+
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
-    from pathlib import Path
-
     from playwright.async_api import Page
-
-    from effectlog import EffectLog
 
     Desk = Callable[..., httpx.AsyncClient]
     Visit = Callable[..., Awaitable[Page]]

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import contextlib
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from markupsafe import Markup
 
-from effectlog import Retry, RunFailed, RunHeld, durable_task, effect, fact
+from effectlog import EffectLog, Retry, RunFailed, RunHeld, durable_task, effect, fact
 from effectlog._tools.doctor.examination import examine
-
-if TYPE_CHECKING:
-    from effectlog import EffectLog
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sqlite3
+from collections.abc import Callable
 from contextlib import closing
 from html import unescape
 from typing import TYPE_CHECKING, Any
@@ -13,14 +14,10 @@ import pytest
 import shop_app
 from support.page_shop import GatewayError, finish, fulfil, greet
 
-from effectlog import Retry, durable_task
+from effectlog import EffectLog, Retry, durable_task
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     import httpx
-
-    from effectlog import EffectLog
 
     Desk = Callable[..., httpx.AsyncClient]
 

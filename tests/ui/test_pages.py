@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import re
-from datetime import datetime  # noqa: TC003 - the codec reads it
+from collections.abc import Awaitable, Callable
+from datetime import datetime
 from typing import TYPE_CHECKING
 
 import httpx
@@ -16,8 +17,6 @@ from effectlog import EffectLog, durable_task, effect
 from effectlog.ui import asgi
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from playwright.async_api import Page
 
     Visit = Callable[..., Awaitable[Page]]

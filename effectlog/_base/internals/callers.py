@@ -5,17 +5,13 @@ from __future__ import annotations
 import os
 import sys
 from abc import ABCMeta
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from pathlib import Path
-from types import TracebackType
-from typing import TYPE_CHECKING
+from types import CodeType, FrameType, TracebackType
 
 from effectlog.errors import EffectLogError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from types import CodeType, FrameType
 
 _PACKAGE = f"{Path(__file__).parents[2]}{os.sep}"
 _BETWEEN = {

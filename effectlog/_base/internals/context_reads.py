@@ -9,12 +9,10 @@ from __future__ import annotations
 import contextlib
 import sys
 import threading
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from types import FrameType
+from types import FrameType
+from typing import Any
 
 _OBSERVERS = frozenset({"logging", "loguru", "structlog", "opentelemetry", "sentry_sdk", "ddtrace"})
 """Packages that read context only to describe what happens."""

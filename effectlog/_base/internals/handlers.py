@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import ast
+import asyncio
 import gc
 import linecache
 import sys
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    import asyncio
+from typing import Any
 
 
 def handled_by_task(task: asyncio.Task[Any]) -> BaseException | None:

@@ -5,12 +5,10 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
+from collections.abc import Callable
 from contextvars import Context
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from types import FrameType
+from types import FrameType
+from typing import Any
 
 TIME_LIMITS = frozenset({"_on_timeout", "_timeout", "wait_for"})
 """The functions in asyncio, async_timeout and anyio that cancel a task when a timeout expires."""

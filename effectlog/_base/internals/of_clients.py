@@ -8,11 +8,9 @@ Invariant: a client function whose local variables are not as expected never pro
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
-    from types import FrameType
+from collections.abc import Callable, Iterator, Mapping
+from types import FrameType
+from typing import Any, Final
 
 _SAME: Final = {"httpx2": "httpx", "aiobotocore": "botocore"}
 """Maps forks and ports to the original package, whose function names they share."""

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable
+from typing import Any
 
 from effectlog._core import carried
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.context import hooks
 from effectlog.codec import orm_rows
 from effectlog.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog._core.attempt.attempt import Attempt
 
 _SWALLOWED = (
     "the context manager of EffectLog(around=) swallowed an error of run {}; let errors pass through it"

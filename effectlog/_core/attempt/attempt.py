@@ -11,9 +11,10 @@ from __future__ import annotations
 import math
 import threading
 import time
+from collections.abc import Callable
 from datetime import datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -41,18 +42,14 @@ from effectlog._core.attempt.stop import (
     overrides,
 )
 from effectlog._core.context import CallersTransaction, CurrentAttempt
+from effectlog._core.decorators.spec import EffectCall, TaskSpec, WaitCall
+from effectlog._core.engine.engine import Runtime
 from effectlog._core.telemetry.settings import SILENT, Observer
 from effectlog.clock import utc
 from effectlog.errors import AttemptOver, EffectLogControl, EncodingError, LeaseLost, RunCancelling
 from effectlog.store import commands as c
+from effectlog.store.rows import EffectRow, StoredRun
 from effectlog.store.rules.rate_limits import FIRST_PROBE, RAREST_PROBE
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog._core.decorators.spec import EffectCall, TaskSpec, WaitCall
-    from effectlog._core.engine.engine import Runtime
-    from effectlog.store.rows import EffectRow, StoredRun
 
 
 class Attempt:
@@ -169,7 +166,7 @@ class Attempt:
     # --- calls ---------------------------------------------------------------------------------
 
     def call_effect(self, call: EffectCall | WaitCall) -> Any:
-        """Run an effect call or a wait with ``make`` of ``effects/dispatch.py``, which the worker passes in."""
+        """Run an effect call or a wait through ``effects/dispatch.py``, which the worker passes in."""
         return self._make_call(self, call)
 
     def replayable(self, key: str) -> EffectRow | None:

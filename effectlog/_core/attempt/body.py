@@ -10,14 +10,11 @@ from __future__ import annotations
 import asyncio
 import threading
 import weakref
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable
+from typing import Any
 
 from effectlog._base.internals.of_asyncio import beneath_wait_for, main_task
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog._core.attempt.stop import Stop
+from effectlog._core.attempt.stop import Stop
 
 
 def _interrupt_nothing(_: Stop) -> None:

@@ -5,12 +5,11 @@ The call that fails writes here, on its caller's thread. The worker reads it aft
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import Struct
 
-if TYPE_CHECKING:
-    from effectlog.errors import StoreError
+from effectlog.errors import StoreError
 
 
 class CallErrors(Struct):

@@ -9,19 +9,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import threading
 import time
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import Struct
 
 from effectlog._core.attempt.body import retrieve_exception
-
-if TYPE_CHECKING:
-    import threading
-    from collections.abc import Callable, Coroutine
-
-    from effectlog._core.attempt.lease import Lease
+from effectlog._core.attempt.lease import Lease
 
 _wait_numbers = itertools.count(1)
 

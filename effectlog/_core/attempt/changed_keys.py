@@ -7,28 +7,24 @@ code then never matches a record under another key.
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
 from effectlog._base.model import EffectState
 from effectlog._base.user_warnings import FirstTime, warn
 from effectlog._core.decorators.registry import effects_named
-from effectlog._core.keys import SEALED_BY, OtherSecretError
+from effectlog._core.decorators.spec import EffectCall
+from effectlog._core.keys import SEALED_BY, OtherSecretError, Seals
 from effectlog.errors import EncodingError
+from effectlog.store.rows import EffectRow
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-
-    from effectlog._core.decorators.spec import EffectCall
-    from effectlog._core.keys import Seals
-    from effectlog.store.rows import EffectRow
-
-    _Prints = frozenset[tuple[str, str]] | None
-    _Index = dict[str | None, tuple[EffectRow, dict[_Prints, list[EffectRow]]]]
-    """For each seal of one effect's records: any of those records, and all of them by fingerprints."""
+_Prints = frozenset[tuple[str, str]] | None
+_Index = dict[str | None, tuple[EffectRow, dict[_Prints, list[EffectRow]]]]
+"""For each seal of one effect's records: any of those records, and all of them by fingerprints."""
 
 
 class EarlierRecords:

@@ -9,22 +9,19 @@ import logging
 import sys
 import time
 import weakref
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from concurrent.futures import Future
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from effectlog._base.internals.of_asyncio import ENDS_LOOP, TIME_LIMITS, called_by, context_of
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import contained, retrieve_exception, running_loop
 from effectlog._core.attempt.stop import MustReplay
 from effectlog._core.context import Request, place
 from effectlog.errors import EffectLogControl
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Iterator
-    from concurrent.futures import Future
-    from contextlib import AbstractContextManager
-
-    from effectlog._core.attempt.attempt import Attempt
 
 T = TypeVar("T")
 logger = logging.getLogger("effectlog")

@@ -8,18 +8,16 @@ from __future__ import annotations
 
 import threading
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from effectlog._core.attempt.changed_keys import EarlierRecords
+from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.stand_in import StandIn, refuse_stand_ins
 from effectlog.clock import SystemClock
+from effectlog.store import commands as c
 from effectlog.store.rows import EffectRow, RunRow, StoredRun
 from effectlog.store.rules.effects import note_outcome
 from effectlog.store.working_set import WorkingSet
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.changed_keys import EarlierRecords
-    from effectlog._core.attempt.receipt import Receipt
-    from effectlog.store import commands as c
 
 
 class _Foresight(threading.local):

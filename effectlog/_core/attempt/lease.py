@@ -8,19 +8,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable, Coroutine
+from typing import Protocol
 
 from msgspec import Struct
 
 from effectlog._core.attempt.stop import Lost
+from effectlog._core.engine.engine import Engine
 from effectlog.clock import SystemClock
 from effectlog.errors import EffectLogError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
-
-    from effectlog._core.engine.engine import Engine
-
 
 _ON = "; another worker resumes the run"
 

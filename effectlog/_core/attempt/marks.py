@@ -7,16 +7,12 @@ no lock: a mark never changes, so the first copy stays.
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Sequence
 
 from effectlog._base.model import MarkKind
+from effectlog._core.attempt.resting import Awaited
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from effectlog._core.attempt.resting import Awaited
-    from effectlog.store.rows import MarkRow, RunEnd
+from effectlog.store.rows import MarkRow, RunEnd
 
 
 class Marks:

@@ -6,10 +6,9 @@ import asyncio
 import threading
 import time
 from contextvars import Context
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from effectlog._base.user_warnings import About
+from effectlog._base.user_warnings import About
 
 POLL = 0.05
 """Seconds between a waiting call's checks of the lease and of SQLite's write lock, if a commit is slow."""

@@ -6,17 +6,14 @@ copies.
 
 from __future__ import annotations
 
+import asyncio
 import math
 import time
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
+from effectlog._base.model import ErrorInfo
 from effectlog._core.attempt.body import running_task
-
-if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable
-
-    from effectlog._base.model import ErrorInfo
 
 AGAIN_AFTER = 1.0
 """Minimum seconds before a run resumes after its body abandoned an effect in doubt."""

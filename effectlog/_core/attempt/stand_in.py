@@ -7,13 +7,11 @@ was for the real value, because None can always be stored.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NoReturn
+from collections.abc import Callable
+from typing import Any, NoReturn
 
 from effectlog._base.internals.callers import MatchesAnyShape, is_onlooker
 from effectlog._base.internals.references import parts_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _own = object.__getattribute__
 

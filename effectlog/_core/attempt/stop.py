@@ -8,13 +8,12 @@ unless it derives from a reason that has one.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, ClassVar, TypeAlias
+from typing import ClassVar, TypeAlias
 
 from msgspec import Struct
 
-if TYPE_CHECKING:
-    from effectlog.errors import EncodingError
-    from effectlog.store import commands as c
+from effectlog.errors import EncodingError
+from effectlog.store import commands as c
 
 
 class _Stop(Struct, frozen=True):

@@ -5,24 +5,21 @@ Any thread may submit. The callbacks run on the engine's thread or on the thread
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from effectlog._base.model import EffectState, MarkKind
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.stop import Cancelled, Lost
+from effectlog._core.engine.batches import Resolve
+from effectlog.errors import EffectLogControl
 from effectlog.store import commands as c
+from effectlog.store.rows import EffectRow
 from effectlog.store.rules.late_outcomes import late_outcome_of
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.engine.batches import Resolve
-    from effectlog.errors import EffectLogControl
-    from effectlog.store.rows import EffectRow
 
 logger = logging.getLogger("effectlog")
 

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
+from typing import Any, Final, NoReturn, cast
 
 from effectlog._base.internals.of_clients import NEVER_CONNECTED, is_a, is_first, name_of, raised_in
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    Proof = Callable[[BaseException], bool]
+Proof = Callable[[BaseException], bool]
 
 _CHAIN: Final = 8
 _PERMANENT: Final = 500  # RFC 5321: reply codes of 500 and above are permanent failures

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import sys
 import threading
+from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator
 from contextlib import contextmanager
 from functools import cache
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from effectlog._base.internals.of_clients import is_a
 from effectlog._core.clients.one_request import (
@@ -19,9 +20,6 @@ from effectlog._core.clients.one_request import (
     read_while_sent,
     read_while_sent_async,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator
 
 _NEVER_CONNECTED: Final = (
     "httpx.ConnectError",

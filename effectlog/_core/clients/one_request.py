@@ -11,21 +11,16 @@ from __future__ import annotations
 import hashlib
 import re
 import threading
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator, Mapping
+from types import TracebackType
+from typing import Any, Final
 from urllib.parse import urljoin, urlsplit
 
 from msgspec import Struct
 
 from effectlog._core.clients.failures import NOT_SENT
-from effectlog._core.context import current_request
+from effectlog._core.context import Request, current_request
 from effectlog.errors import EffectConflict
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator, Mapping
-    from types import TracebackType
-
-    from effectlog._core.context import Request
-
 
 _READ_ONLY: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "QUERY", "SEARCH", "PROPFIND", "REPORT"})
 _UNAUTHORIZED: Final = frozenset({401, 407})  # RFC 9110: the request was not applied

@@ -5,19 +5,16 @@ from __future__ import annotations
 import errno
 import math
 import time
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from effectlog._base.http_errors import headers_of, status_of
 from effectlog._base.internals.of_clients import is_a
 from effectlog._core.clients.failures import smtp_codes
 from effectlog.errors import SlowDown
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-
 
 # --- Server errors ------------------------------------------------------------------------------------------
 # Invariant: an unknown status counts as a possible 5xx, after which some destinations forget the

@@ -5,15 +5,13 @@ A refusal speaks only for its own request. If another write may have been applie
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal
+from collections.abc import Sequence
+from typing import Final, Literal
 
 from msgspec import Struct
 
 from effectlog._base.internals.of_clients import is_a
 from effectlog._core.clients.failures import NOT_SENT
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _UNAUTHORIZED, _DECLINED, _IN_FLIGHT = 401, 402, 409
 _REFUSALS: Final = {

@@ -11,25 +11,21 @@ from __future__ import annotations
 
 import sys
 import threading
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache, wraps
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 from urllib.parse import urlsplit
 
 from wrapt import register_post_import_hook
 
+from effectlog._base.contract import Destination
 from effectlog._base.user_warnings import warn
 from effectlog._core.clients.one_request import InventedKey, Sending
 from effectlog._core.clients.stripe_refusals import Sent
-from effectlog._core.context import current_request, derived_key, place
+from effectlog._core.context import Request, current_request, derived_key, place
 from effectlog.errors import EffectHeld
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from effectlog._base.contract import Destination
-    from effectlog._core.context import Request
 
 _HEADER: Final = "Idempotency-Key"
 _TOO_MANY: Final = 429

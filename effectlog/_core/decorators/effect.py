@@ -5,12 +5,14 @@ from __future__ import annotations
 import inspect
 import json
 import warnings
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from msgspec.structs import replace
 
+from effectlog._base.contract import Destination
 from effectlog._base.internals.callers import users_level
 from effectlog._base.model import Policy
 from effectlog._base.retry import Retry
@@ -43,14 +45,9 @@ from effectlog._core.decorators.watcher import current_watcher
 from effectlog._core.features.approvals.declared import approval_of, needs_attempt
 from effectlog._core.features.undo.declared import undo_of
 from effectlog._core.keys import Binder, KeyTemplate, check_name, fingerprints, signature_of
+from effectlog.clock import Duration
 from effectlog.codec import return_annotation
 from effectlog.errors import ConfigurationError, EffectLogWarning
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-
-    from effectlog._base.contract import Destination
-    from effectlog.clock import Duration
 
 F = TypeVar("F")
 

@@ -7,6 +7,7 @@ import inspect
 import os
 import pickle
 import sys
+from collections.abc import Callable
 from copy import deepcopy
 from functools import lru_cache
 from pathlib import Path
@@ -16,9 +17,6 @@ import wrapt
 
 from effectlog._core.keys import signature_of
 from effectlog.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 
 def plain(function: Any) -> Any:

@@ -12,22 +12,18 @@ import inspect
 import itertools
 import threading
 import weakref
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
+from effectlog._base.contract import Destination
 from effectlog._base.internals.callers import users_code
 from effectlog._base.internals.references import would_outlive
 from effectlog._base.validation import texts
 from effectlog._core.decorators.functions import plain, qualified_name
-from effectlog._core.keys import is_same_function
+from effectlog._core.decorators.spec import EffectCall, EffectSpec, TaskSpec
+from effectlog._core.keys import Binder, is_same_function
 from effectlog.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from effectlog._base.contract import Destination
-    from effectlog._core.decorators.spec import EffectCall, EffectSpec, TaskSpec
-    from effectlog._core.keys import Binder
 
 
 class DeclaredEffect(Protocol):

@@ -4,25 +4,24 @@ from __future__ import annotations
 
 import inspect
 import warnings
+from collections.abc import Callable, Mapping
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
+from effectlog._base.contract import Destination
 from effectlog._base.internals.callers import users_level
 from effectlog._base.model import Policy
+from effectlog._base.retry import Retry
 from effectlog._base.user_warnings import warn
+from effectlog._core.context import RunningAttempt
+from effectlog._core.features.approvals.declared import Approval
+from effectlog._core.keys import Binder, KeyTemplate
 from effectlog.errors import ConfigurationError, EffectLogWarning
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from effectlog._base.contract import Destination
-    from effectlog._base.retry import Retry
-    from effectlog._core.context import RunningAttempt
-    from effectlog._core.features.approvals.declared import Approval
-    from effectlog._core.keys import Binder, KeyTemplate
+if TYPE_CHECKING:  # A module that only declares effects doesn't load the store.
     from effectlog.store.commands import Schedule
 
 

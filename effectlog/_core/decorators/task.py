@@ -8,7 +8,7 @@ import pickle
 import typing
 import weakref
 from collections import OrderedDict
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, fields
 from datetime import datetime, timedelta
 from functools import partial
@@ -55,14 +55,9 @@ from effectlog._core.decorators.functions import (
 from effectlog._core.decorators.registry import DEFAULT_QUEUE, Definition, register
 from effectlog._core.decorators.spec import Annotation, TaskSpec
 from effectlog._core.keys import KeyTemplate, Seals, check_name, differing, fingerprints
-from effectlog.codec import encode_as, return_annotation
+from effectlog.clock import Duration
+from effectlog.codec import Codec, encode_as, return_annotation
 from effectlog.errors import ConfigurationError, DecodingError, EncodingError
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from effectlog.clock import Duration
-    from effectlog.codec import Codec
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")

@@ -8,8 +8,9 @@ from __future__ import annotations
 import asyncio
 import time
 import warnings
+from collections.abc import Callable, Coroutine
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast, overload
+from typing import Any, Generic, ParamSpec, TypeVar, cast, overload
 
 from effectlog._base.internals.callers import users_level
 from effectlog._base.validation import is_storable, seconds
@@ -26,13 +27,9 @@ from effectlog._core.decorators.functions import (
 )
 from effectlog._core.decorators.spec import Annotation, FactCall, SignalCall, SleepCall
 from effectlog._core.keys import MAX_KEY_LENGTH, Binder, KeyTemplate
+from effectlog.clock import Duration
 from effectlog.codec import return_annotation
 from effectlog.errors import ConfigurationError, EffectLogWarning
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
-
-    from effectlog.clock import Duration
 
 T = TypeVar("T")
 P = ParamSpec("P")

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
-if TYPE_CHECKING:
-    from effectlog._core.decorators.spec import EffectCall
+from effectlog._core.decorators.spec import EffectCall
 
 
 class CallWatcher(Protocol):

@@ -10,17 +10,20 @@ import logging
 import time
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from effectlog._base.caused_by import by_class
 from effectlog._base.contract import Verdict
 from effectlog._base.error_info import describe
-from effectlog._base.model import Policy
+from effectlog._base.model import ErrorInfo, Policy
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.stop import Postponed
 from effectlog._core.clients.read_errors import may_be_5xx, retry_delay_of
 from effectlog._core.clients.stripe_refusals import follows_write, refusal_of
+from effectlog._core.context import Request
+from effectlog._core.decorators.spec import EffectSpec
 from effectlog._core.effects import doubt_policy
+from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.codec_outage import patiently
 from effectlog._core.effects.error_fields import CAUSE, stored_fields
 from effectlog._core.effects.sent_keys import has_unbound_write
@@ -32,12 +35,6 @@ from effectlog._core.keys import shown
 from effectlog.codec import convert
 from effectlog.errors import DecodingError, EffectHeld, EffectLogControl
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from effectlog._base.model import ErrorInfo
-    from effectlog._core.context import Request
-    from effectlog._core.decorators.spec import EffectSpec
-    from effectlog._core.effects.call_state import CallState
 
 logger = logging.getLogger("effectlog")
 

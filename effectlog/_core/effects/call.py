@@ -9,15 +9,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from effectlog._base.error_info import describe
 from effectlog._base.model import ErrorInfo, Policy
 from effectlog._core.attempt.concurrent_work import release_for_replay
 from effectlog._core.attempt.lease import trusted_until
+from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.stop import Held, Unable
 from effectlog._core.attempt.writes import post_outcome, record_outcome, stopped_by
-from effectlog._core.decorators.spec import check_task
+from effectlog._core.decorators.spec import Undo, check_task
 from effectlog._core.effects import doubt_policy, sent_keys
 from effectlog._core.effects.after_error import after_error
 from effectlog._core.effects.call_state import CallState
@@ -45,12 +46,7 @@ from effectlog._core.features.limits.slots import is_stale, limit_of, wait_for_s
 from effectlog._core.keys import OtherSecretError, operation_id
 from effectlog.errors import EffectFailed, EncodingError, StoreError, StoreTrouble
 from effectlog.store import commands as c
-from effectlog.store.rows import RequestClock
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.receipt import Receipt
-    from effectlog._core.decorators.spec import Undo
-    from effectlog.store.rows import EffectRow
+from effectlog.store.rows import EffectRow, RequestClock
 
 logger = logging.getLogger("effectlog")
 

@@ -8,17 +8,21 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from typing import TYPE_CHECKING, Any, NoReturn
+from collections.abc import Sequence
+from typing import Any, NoReturn
 
 from effectlog._base.caused_by import caused_by
 from effectlog._base.error_info import declared_failure, describe
 from effectlog._base.model import ErrorInfo, Policy
 from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.concurrent_work import Parking
 from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.writes import record_outcome
 from effectlog._core.clients.failures import CARD_DECLINED_STRIPE
 from effectlog._core.clients.stripe_sdk import is_stripe
 from effectlog._core.context import Request
+from effectlog._core.decorators.spec import EffectCall
 from effectlog._core.effects.codec_outage import UNAVAILABLE, patiently
 from effectlog._core.effects.doubt_policy import contract_of
 from effectlog._core.effects.error_fields import CAUSE, read_fields
@@ -26,14 +30,7 @@ from effectlog._core.effects.loaded_rows import loaded
 from effectlog.codec import for_first_caller, misfit
 from effectlog.errors import ConfigurationError, EffectFailed, EffectHeld, EffectLogError, WithoutCodec
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.attempt.concurrent_work import Parking
-    from effectlog._core.decorators.spec import EffectCall
-    from effectlog.store.rows import EffectRow, Question
+from effectlog.store.rows import EffectRow, Question
 
 _DECLINES = (CARD_DECLINED_STRIPE, caused_by(CARD_DECLINED_STRIPE))
 """The errors that can be final under a Stripe contract without being declared."""

@@ -4,19 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stop import NoCodec
 from effectlog._core.context import attempt_or_none, in_task_body
 from effectlog._core.effects.sync_or_async import Operation
 from effectlog.codec import Codec, JsonCodec
 from effectlog.errors import CodecUnavailable, WithoutCodec
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog._core.attempt.attempt import Attempt
 
 T = TypeVar("T")
 UNAVAILABLE = (WithoutCodec, CodecUnavailable)

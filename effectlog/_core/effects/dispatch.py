@@ -8,9 +8,10 @@ from __future__ import annotations
 import asyncio
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from effectlog._base.user_warnings import is_first_in_process, warn
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_loop
 from effectlog._core.attempt.calls import InFlight, Unanswered
 from effectlog._core.attempt.concurrent_work import take_cancellation
@@ -22,9 +23,6 @@ from effectlog._core.effects.fail_over import note_error
 from effectlog._core.effects.fallbacks import caller, check_fallback
 from effectlog._core.effects.settle_doubt import leave, rest_in_doubt
 from effectlog._core.effects.sync_or_async import Join, run_async, run_blocking
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
 
 _WARN_AFTER = 0.1
 """Seconds that a sync effect must block other attempts on the event loop to cause a warning."""

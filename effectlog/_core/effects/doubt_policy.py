@@ -8,18 +8,16 @@ from __future__ import annotations
 
 import json
 from functools import lru_cache
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from msgspec import Struct
 
 from effectlog._base.contract import Destination
 from effectlog._base.model import UNFIT_ANSWER, Policy
+from effectlog._core.decorators.spec import EffectSpec
+from effectlog.clock import Clock
 from effectlog.errors import ConfigurationError, DecodingError
-
-if TYPE_CHECKING:
-    from effectlog._core.decorators.spec import EffectSpec
-    from effectlog.clock import Clock
-    from effectlog.store.rows import EffectRow, RequestClock
+from effectlog.store.rows import EffectRow, RequestClock
 
 DEFAULT_SETTLE = 1.0
 """Seconds before a "not found" look-up is trusted, if no contract states how far the destination may lag."""

@@ -7,9 +7,9 @@ keep their messages in those.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import Struct, msgpack
 
@@ -22,17 +22,12 @@ from effectlog._base.error_info import (
     text_of,
     with_original,
 )
+from effectlog._base.model import ErrorInfo
 from effectlog._core.decorators.functions import all_names
-from effectlog.codec import encode_as
+from effectlog.codec import Codec, encode_as
 from effectlog.codec.classes import type_name
 from effectlog.codec.http_responses import bare_request, bare_url, is_credential
 from effectlog.errors import CodecUnavailable, EffectFailed, EffectLogError, RunFailed
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from effectlog._base.model import ErrorInfo
-    from effectlog.codec import Codec
 
 
 class _Headers(dict[str, Any]):

@@ -13,17 +13,19 @@ import logging
 import threading
 from collections import defaultdict, deque
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 from weakref import WeakValueDictionary
 
 from effectlog._base.error_info import text_of, with_causes
 from effectlog._base.internals.handlers import in_except_block
 from effectlog._base.model import MAIL, EffectState, MarkKind, RunState
 from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.writes import post_mark
 from effectlog._core.clients.failures import GROUPS, groups_of
 from effectlog._core.context import in_task_body
+from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.error_fields import CAUSE, as_raised, stored_fields
 from effectlog._core.effects.fail_over_rule import Decision, Failure, Step, decide
 from effectlog._core.effects.fallbacks import handled_error
@@ -31,11 +33,7 @@ from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.sync_or_async import Sleep
 from effectlog.errors import EffectLogError
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.effects.call_state import CallState
-    from effectlog.store.rows import EffectRow, MarkRow, StoredRun
+from effectlog.store.rows import EffectRow, MarkRow, StoredRun
 
 logger = logging.getLogger("effectlog")
 

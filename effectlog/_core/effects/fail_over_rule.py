@@ -7,11 +7,9 @@ to get the effect sent, replaying the refusal would drop it. How the attempt end
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterator, Sequence
 from itertools import takewhile
-from typing import TYPE_CHECKING, NamedTuple
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
 
 
 class Failure(NamedTuple):

@@ -9,19 +9,16 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
-from typing import TYPE_CHECKING
 
 from effectlog._base.error_info import with_causes
 from effectlog._base.internals.handlers import handled_by_task, handled_by_thread, in_except_block
 from effectlog._base.model import EffectState
 from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_loop
+from effectlog._core.attempt.calls import Unanswered
 from effectlog._core.attempt.concurrent_work import release_for_replay
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.attempt.calls import Unanswered
-    from effectlog._core.decorators.spec import EffectCall
+from effectlog._core.decorators.spec import EffectCall
 
 
 def caller() -> object:

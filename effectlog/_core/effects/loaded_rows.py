@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.concurrent_work import release_for_replay
 from effectlog._core.effects.sync_or_async import Operation
 from effectlog.codec.orm_rows import load, off_loop, rows_in
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
 
 T = TypeVar("T")
 

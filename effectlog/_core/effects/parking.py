@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import logging
 import time
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
 from effectlog._base.model import Policy
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.concurrent_work import Parking
 from effectlog._core.attempt.stop import Parked
 from effectlog._core.attempt.writes import record_failures
 from effectlog._core.effects.doubt_policy import horizon_left, stored_contract
 from effectlog.errors import ConfigurationError, RunWaiting
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.attempt.concurrent_work import Parking
-    from effectlog.store import commands as c
+from effectlog.store import commands as c
 
 logger = logging.getLogger("effectlog")
 

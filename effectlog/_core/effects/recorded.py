@@ -7,15 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING
 
 from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.concurrent_work import Waiter, defer, instead_of, shielded_from_anyio
+from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.effects.sync_or_async import Operation
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.attempt.receipt import Receipt
 
 _SLOW_POLL = 0.5
 """Seconds between a thread's checks, once it has seen that no transaction of this process is in the way."""

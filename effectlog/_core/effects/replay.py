@@ -3,30 +3,27 @@
 from __future__ import annotations
 
 from enum import Enum
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from msgspec import json
 
 from effectlog._base.model import UNREADABLE_HERE, EffectState
 from effectlog._base.printable import effect_command
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stand_in import StandIn
 from effectlog._core.attempt.stop import UnreadableHere
+from effectlog._core.decorators.spec import EffectCall, EffectSpec
 from effectlog._core.keys import Seals, differing, is_same_function
 from effectlog.codec import convert, declared, misfit
 from effectlog.errors import (
     DecodingError,
     EffectConflict,
+    EffectLogControl,
     EncodingError,
 )
+from effectlog.store.rows import EffectRow
 from effectlog.store.rules.late_outcomes import is_late_outcome
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.decorators.spec import EffectCall, EffectSpec
-    from effectlog.errors import EffectLogControl
-    from effectlog.store.rows import EffectRow
-
 
 _UNKEYED = Seals()
 

@@ -8,15 +8,12 @@ from __future__ import annotations
 import json
 import threading
 from functools import lru_cache
-from typing import TYPE_CHECKING
 
 from effectlog._base.user_warnings import is_first_in_process, warn
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.clients.stripe_sdk import is_stripe, patch_on_import, patch_sdk, unbound_writer
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.effects.call_state import CallState
-    from effectlog.store.rows import EffectRow
+from effectlog._core.effects.call_state import CallState
+from effectlog.store.rows import EffectRow
 
 _NOTE = "keys_per_account_in"
 """A field of the stored contract: the last attempt to start a request, if all open requests got keys.

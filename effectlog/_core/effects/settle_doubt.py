@@ -9,7 +9,8 @@ import asyncio
 import contextlib
 import logging
 import time
-from typing import TYPE_CHECKING, Any, NoReturn
+from collections.abc import Callable
+from typing import Any, NoReturn
 
 import msgspec
 from msgspec import Struct
@@ -19,11 +20,13 @@ from effectlog._base.model import BODY_MARKS, UNFIT_ANSWER, Applied, ErrorInfo, 
 from effectlog._base.printable import shell_word
 from effectlog._base.user_warnings import warn
 from effectlog._base.validation import seconds
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_loop
 from effectlog._core.attempt.concurrent_work import Parking, others_progressing
 from effectlog._core.attempt.stop import Held, Parked, Unable
 from effectlog._core.attempt.writes import post_mark
 from effectlog._core.clients.read_errors import retry_delay_of
+from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.doubt_policy import DEFAULT_SETTLE, look_up_again
 from effectlog._core.effects.parking import PARK_AFTER, park
 from effectlog._core.effects.replay import as_answered
@@ -41,18 +44,11 @@ from effectlog._core.effects.waits import store_now
 from effectlog._core.features.limits.outages import note_response
 from effectlog._core.features.limits.slots import count_look_up, note_slow_down
 from effectlog.codec import convert
-from effectlog.errors import ConfigurationError, DecodingError, EffectHeld, StoreError
+from effectlog.errors import ConfigurationError, DecodingError, EffectHeld, EffectLogControl, StoreError
 from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag
+from effectlog.store.rows import EffectRow
 from effectlog.store.rules.effects import BY_LOOK_UP, LOOK_AGAIN_PREFIX, is_answered
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.effects.call_state import CallState
-    from effectlog.errors import EffectLogControl
-    from effectlog.store.rows import EffectRow
 
 logger = logging.getLogger("effectlog")
 

@@ -11,29 +11,26 @@ import contextlib
 import inspect
 import threading
 import time
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+from contextlib import AbstractContextManager
+from typing import Any, Generic, TypeAlias, TypeVar
 
 from msgspec import Struct
 
 from effectlog._base.internals.callers import stop_of_users
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt import concurrent_work
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import retrieve_exception, running_loop
+from effectlog._core.attempt.calls import InFlight
 from effectlog._core.attempt.concurrent_work import CallerLeft, result_of, shielded_from_anyio
 from effectlog._core.attempt.writes import record_failures
 from effectlog._core.context import Request, place
 from effectlog.errors import EffectConflict, EffectLogControl
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Generator
-    from contextlib import AbstractContextManager
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.attempt.calls import InFlight
-    from effectlog.store.protocol import Store
-    from effectlog.store.rows import EffectRow, MarkRow
+from effectlog.store.protocol import Store
+from effectlog.store.rows import EffectRow, MarkRow
 
 T = TypeVar("T")
 Steps: TypeAlias = "Coroutine[Operation[Any], Any, Any]"

@@ -10,28 +10,22 @@ import asyncio
 import contextlib
 import inspect
 import time
-from typing import TYPE_CHECKING, Any, cast
+from contextlib import AbstractContextManager
+from typing import Any, cast
 
 from effectlog._base.error_info import describe
 from effectlog._base.model import EffectState
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.writes import note_committed
+from effectlog._core.decorators.spec import EffectSpec
 from effectlog._core.effects.after_error import after_error
-from effectlog._core.effects.call_state import awaitable_error
-from effectlog._core.effects.sync_or_async import Commit, UserCode
+from effectlog._core.effects.call_state import CallState, awaitable_error
+from effectlog._core.effects.sync_or_async import Commit, Invoke, UserCode
 from effectlog.errors import ConfigurationError, StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import EndedByItselfError, is_stale
-from effectlog.store.protocol import AwaitedTransactions, BlockingTransactions
-
-if TYPE_CHECKING:
-    from contextlib import AbstractContextManager
-
-    from effectlog._core.decorators.spec import EffectSpec
-    from effectlog._core.effects.call_state import CallState
-    from effectlog._core.effects.sync_or_async import Invoke
-    from effectlog.store.protocol import Store
-    from effectlog.store.rows import EffectRow
+from effectlog.store.protocol import AwaitedTransactions, BlockingTransactions, Store
+from effectlog.store.rows import EffectRow
 
 
 class OvertakenError(Exception):

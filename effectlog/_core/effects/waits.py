@@ -8,17 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from effectlog._base.internals.callers import users_line
 from effectlog._base.model import BODY_MARKS, MarkKind
 from effectlog._base.printable import shell_word
 from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_loop
 from effectlog._core.attempt.concurrent_work import Parking, take_cancellation
 from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.writes import post_mark, stopped_by
-from effectlog._core.decorators.spec import EndsCall, FactCall, SignalCall, SleepCall
+from effectlog._core.decorators.spec import EndsCall, FactCall, SignalCall, SleepCall, WaitCall
 from effectlog._core.effects.fail_over import note_step
 from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.parking import PARK_AFTER, blocked, park, refuse_beside
@@ -29,12 +30,8 @@ from effectlog._core.features.children.wait import wait_for_ends
 from effectlog.codec import convert, for_first_caller
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.store import commands as c
+from effectlog.store.rows import MarkRow
 from effectlog.store.rules.holds_and_waits import FOREVER, name_of_signal
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.decorators.spec import WaitCall
-    from effectlog.store.rows import MarkRow
 
 _POLL = 0.1
 """Seconds between polls of the store while the run waits in the worker."""

@@ -5,13 +5,15 @@ Each submission gets exactly one result or error. It is applied only after all e
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import threading
 import time
 from collections import deque
+from collections.abc import Callable, Iterable, Sequence
 from itertools import compress, starmap
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 from weakref import WeakSet
 
 from msgspec import Struct, field
@@ -21,14 +23,9 @@ from effectlog._core import telemetry
 from effectlog._core.engine.store_outage import Outage
 from effectlog.errors import StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
+from effectlog.store.commands import Chain, Command, Outcome
+from effectlog.store.protocol import Apply, Store, Threaded
 from effectlog.store.rules.execute import needs
-
-if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable, Iterable, Sequence
-
-    from effectlog.store.commands import Chain, Command, Outcome
-    from effectlog.store.protocol import Apply, Store, Threaded
 
 logger = logging.getLogger("effectlog")
 

@@ -21,44 +21,39 @@ import threading
 import time
 import warnings
 import weakref
+from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future, InvalidStateError
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from effectlog._base.internals.callers import users_line
 from effectlog._base.user_warnings import FirstTime, guard_logger
 from effectlog._base.validation import encoded_within
 from effectlog._core import telemetry
+from effectlog._core.context import Request
 from effectlog._core.engine.batches import (
     ENGINE_THREAD,
     STUCK,
     Batches,
     FastPath,
+    Resolve,
     Submission,
     SubmissionQueue,
     fail,
 )
+from effectlog._core.engine.codec_backoff import CodecBackoff
 from effectlog._core.engine.run_ends import OWN_END_WITHIN, Changes, EndWatch, woken
 from effectlog._core.engine.store_outage import OwnTransactions
-from effectlog.codec import encode_as
+from effectlog._core.keys import Seals
+from effectlog.codec import Codec, encode_as
 from effectlog.errors import ConfigurationError, StoreClosed, StoreError
+from effectlog.store.commands import Chain, Command, CreateRuns, Outcome, Renew
 from effectlog.store.optional_reads import OptionalReads
-from effectlog.store.protocol import Concurrent, threaded
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Sequence
-    from contextlib import AbstractContextManager
-
-    from effectlog._core.context import Request
-    from effectlog._core.engine.batches import Resolve
-    from effectlog._core.engine.codec_backoff import CodecBackoff
-    from effectlog._core.keys import Seals
-    from effectlog.codec import Codec
-    from effectlog.store.commands import Chain, Command, CreateRuns, Outcome, Renew
-    from effectlog.store.protocol import Store
-    from effectlog.store.rows import RunEnd
+from effectlog.store.protocol import Concurrent, Store, threaded
+from effectlog.store.rows import RunEnd
 
 T = TypeVar("T")
 logger = logging.getLogger("effectlog")

@@ -6,22 +6,17 @@ import asyncio
 import contextlib
 import threading
 import time
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping, Sequence
 
 from effectlog._base.model import RunState
 from effectlog._core.engine.batches import Recipient, deliver
-from effectlog.errors import StoreError
+from effectlog.errors import StoreClosed, StoreError
 from effectlog.store import commands as c
+from effectlog.store.protocol import Store
 from effectlog.store.rows import RunEnd
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-
-    from effectlog.errors import StoreClosed
-    from effectlog.store.protocol import Store
-
-    Listener = Callable[[bool], object]
-    """A callback. Its argument is True if a run is certainly due, so a worker can claim without checking."""
+Listener = Callable[[bool], object]
+"""A callback. Its argument is True if a run is certainly due, so a worker can claim without checking."""
 
 LIMIT = 500
 """Maximum runs per query. Results may be large, and new waiters must wait for the query to finish."""

@@ -6,16 +6,12 @@ import asyncio
 import logging
 import threading
 import time
-from typing import TYPE_CHECKING, ParamSpec, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import ParamSpec, TypeVar
 
 from effectlog._base.printable import counted
 from effectlog.errors import StoreClosed, StoreError, StoreTrouble
-from effectlog.store.protocol import TellsWhoWrites
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog.store.protocol import Store
+from effectlog.store.protocol import Store, TellsWhoWrites
 
 P = ParamSpec("P")
 T = TypeVar("T")

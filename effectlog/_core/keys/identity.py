@@ -5,19 +5,16 @@ from __future__ import annotations
 import inspect
 import os
 import sys
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from hashlib import blake2b, sha1
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 from effectlog.clock import wall_ns
 from effectlog.codec import fingerprint
 from effectlog.codec.orm_rows import as_read
 from effectlog.errors import ConfigurationError, EncodingError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-
 
 # --- Binding arguments --------------------------------------------------------------------------------------
 # Binding calls a generated function with the same parameters, never the original function. This is many times

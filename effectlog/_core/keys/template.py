@@ -12,12 +12,13 @@ import inspect
 import re
 import string
 from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from operator import attrgetter, itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 from effectlog._base.error_info import text_of, with_second_type
@@ -27,9 +28,6 @@ from effectlog.codec import classes, form_of
 from effectlog.codec.orm_rows import deleted_key
 from effectlog.codec.plain_like import LAZY_TEXT
 from effectlog.errors import KeyTemplateError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
 
 MAX_KEY_LENGTH = 512
 """Longest key, in characters."""

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
+from datetime import datetime, timedelta
 from enum import Enum
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import Struct
 
 from effectlog._base.contract import Destination
-from effectlog._base.model import Applied, DoubtChoice, DoubtRecord, EffectState, Policy, RunState
+from effectlog._base.model import Applied, DoubtChoice, DoubtRecord, EffectState, NotApplied, Policy, RunState
 from effectlog._base.validation import encode_cursor
 from effectlog._core.clients.stripe_sdk import is_stripe
 from effectlog._core.decorators.registry import effects_named
@@ -17,23 +19,14 @@ from effectlog._core.effects.doubt_policy import past_horizon, stored_contract
 from effectlog._core.effects.sent_keys import keys_were_supplied
 from effectlog._core.runs.find import moment_of
 from effectlog._core.runs.records import codec_warning, effect_record, is_in_doubt
-from effectlog.clock import utc
+from effectlog._core.runs.service import RunService
+from effectlog.clock import Clock, utc
 from effectlog.codec import decode_to_show
 from effectlog.codec.convert import as_floats
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.store.protocol import RunFilter
-from effectlog.store.rows import StoredRun
+from effectlog.store.rows import EffectRow, Place, StoredDoubt, StoredRun
 from effectlog.store.rules.effects import is_answered
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
-    from datetime import datetime, timedelta
-
-    from effectlog._base.model import NotApplied
-    from effectlog._core.runs.service import RunService
-    from effectlog.clock import Clock
-    from effectlog.store.rows import EffectRow, Place, StoredDoubt
-
 
 # --- Listing doubts and choices -----------------------------------------------------------------------------
 # Invariant: a resend is labelled safe only if the stored contract guarantees that it is.

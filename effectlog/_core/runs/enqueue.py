@@ -5,19 +5,22 @@ from __future__ import annotations
 import itertools
 import json
 import sys
-from collections.abc import Sized
+from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence, Sized
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
 from msgspec.structs import replace
 
 from effectlog._base.printable import shown
 from effectlog._base.validation import encoded_within
 from effectlog._core import carried, telemetry
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.writes import record_failures, stopped_by
-from effectlog._core.context import Request, attempt_or_none, place
+from effectlog._core.carried import Carried
+from effectlog._core.context import Request, RunningAttempt, attempt_or_none, place
 from effectlog._core.decorators.registry import registered
+from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.decorators.task import (
     CallOptions,
     argument_fingerprints,
@@ -32,11 +35,13 @@ from effectlog._core.decorators.task import (
 )
 from effectlog._core.decorators.watcher import current_watcher
 from effectlog._core.effects.fail_over import note_step
+from effectlog._core.engine.engine import Engine, Runtime
 from effectlog._core.keys import KeyTemplate, check_name, differing, fingerprints, new_run_id
 from effectlog._core.runs.callers_thread import on_callers_thread
 from effectlog._core.runs.moved_tasks import MovedTasks
 from effectlog._core.runs.purged import Key, key_of_task
 from effectlog._core.runs.run import Run
+from effectlog._core.runs.service import RunService
 from effectlog._core.worker.outcome import MAX_DEPTH
 from effectlog.codec import encode_as, orm_rows
 from effectlog.errors import (
@@ -50,16 +55,6 @@ from effectlog.store import commands as c
 from effectlog.store.optional_reads import check_carries, check_orders
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import NewRun
-
-if TYPE_CHECKING:
-    from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.carried import Carried
-    from effectlog._core.context import RunningAttempt
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog._core.engine.engine import Engine, Runtime
-    from effectlog._core.runs.service import RunService
 
 T = TypeVar("T")
 Call = tuple[Any, tuple[Any, ...], "Mapping[str, Any]"]

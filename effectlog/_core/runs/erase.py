@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import groupby
-from typing import TYPE_CHECKING
 
 from effectlog._base.model import RunState
 from effectlog._base.validation import CENTURY, MOST, is_storable
@@ -13,19 +13,14 @@ from effectlog._compat.class_names import shown_in
 from effectlog._core.features.once.marks import fact_key
 from effectlog._core.runs.find import check_correlation
 from effectlog._core.runs.request_deadline import REQUEST_MARK
+from effectlog._core.runs.service import RunService
 from effectlog._core.worker.maintenance import ENDED
 from effectlog.errors import StoreError
 from effectlog.store import commands as c
 from effectlog.store.optional_reads import key_keeper
-from effectlog.store.protocol import RunFilter
+from effectlog.store.protocol import RunFilter, RunOutline
 from effectlog.store.rules import undo
 from effectlog.store.rules.kept_keys import SHARED
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from effectlog._core.runs.service import RunService
-    from effectlog.store.protocol import RunOutline
 
 BATCH = 100
 """The most runs that one transaction erases."""

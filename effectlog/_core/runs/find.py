@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import difflib
 import re
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import fields
 from datetime import datetime, timedelta
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import Any, TypedDict
 
 from effectlog._base.error_info import type_name
 from effectlog._base.inputs import stray_character, visible
@@ -16,10 +17,11 @@ from effectlog._base.model import RunRecord, RunState, RunSummary, error_path
 from effectlog._base.printable import shell_word, shown
 from effectlog._base.validation import is_storable
 from effectlog._core.decorators.registry import registered
-from effectlog._core.decorators.task import spec_of
+from effectlog._core.decorators.task import Task, spec_of
 from effectlog._core.runs.purged import key_of_task
 from effectlog._core.runs.records import run_record, run_summary
 from effectlog._core.runs.send import not_found
+from effectlog._core.runs.service import RunService
 from effectlog._core.worker.worker_status import order_of
 from effectlog.clock import SystemClock, utc
 from effectlog.errors import ConfigurationError, RunNotFound
@@ -27,13 +29,7 @@ from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredRun, StoredSummary
 from effectlog.store.rules.undo import PREFIX
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from effectlog._core.decorators.task import Task
-    from effectlog._core.runs.service import RunService
-
-    Whole = Callable[[], RunRecord]
+Whole = Callable[[], RunRecord]
 
 
 # --- Ids, keys and names ------------------------------------------------------------------------------------

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-from typing import TYPE_CHECKING
 
 from effectlog._base.user_warnings import warn
 from effectlog._core.decorators.registry import registered
+from effectlog._core.decorators.spec import TaskSpec
+from effectlog._core.engine.engine import Engine
 from effectlog.errors import StoreError
 from effectlog.store.rules.undo import PREFIX
-
-if TYPE_CHECKING:
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog._core.engine.engine import Engine
 
 _PATIENCE = 1.0
 """Seconds that a new run waits for the check. The caller's transaction may hold the only connection."""

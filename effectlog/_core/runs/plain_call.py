@@ -8,25 +8,22 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from effectlog._base.error_info import attributes_of
 from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stand_in import StandIn
 from effectlog._core.context import attempt_or_none, hooks
 from effectlog._core.decorators.task import argument_fingerprints, bound, options_of, spec_of
+from effectlog._core.engine.engine import Runtime
 from effectlog._core.runs.run import as_own_error
 from effectlog._core.worker.first_caller import Returned, expect
 from effectlog._core.worker.outcome import UNSTORED
 from effectlog.codec import orm_rows
 from effectlog.errors import ConfigurationError, DecodingError, EncodingError, RunFailed
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.engine.engine import Runtime
 
 AFTER_ATOMIC = (
     "Call it after the atomic() block, or have a worker execute it after the commit with "

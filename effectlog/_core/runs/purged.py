@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Sequence
+from typing import NamedTuple
 
 from effectlog._base.model import RunState
 from effectlog._base.printable import shown
 from effectlog._core.decorators.registry import registered
 from effectlog._core.effects.codec_outage import guarded
+from effectlog._core.runs.service import RunService
 from effectlog.errors import RunPurged
 from effectlog.store.rows import RunEnd
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from effectlog._core.runs.service import RunService
 
 
 class Key(NamedTuple):

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time
 from enum import Enum
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from effectlog._base.model import (
     DAMAGED,
@@ -29,17 +29,13 @@ from effectlog._core.effects.fail_over import recorded_refusals
 from effectlog._core.features.approvals.answers import KINDS as QUESTION_KINDS
 from effectlog._core.features.approvals.answers import question_records
 from effectlog.clock import utc
-from effectlog.codec import JsonCodec, StoredValue, decode_to_show
+from effectlog.codec import Codec, JsonCodec, StoredValue, decode_to_show
 from effectlog.codec.classes import RefusalError
 from effectlog.codec.forms import content_of, readable
 from effectlog.codec.named import NAME_IT, OTHER_CODEC
 from effectlog.errors import DecodingError
+from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, RunRow, StoredRun, StoredSummary, WaitRow
 from effectlog.store.rules.late_outcomes import executing_now
-
-if TYPE_CHECKING:
-    from effectlog.codec import Codec
-    from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, RunRow, StoredRun, StoredSummary, WaitRow
-
 
 _OMITTED_MARK_KINDS = QUESTION_KINDS | {MarkKind.DOUBT}
 """Mark kinds that ``RunRecord.marks`` omits, because they describe approvals and doubts."""

@@ -9,16 +9,14 @@ from __future__ import annotations
 import math
 import time
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from effectlog._base.model import RunState
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.decorators.spec import TaskSpec
+from effectlog._core.runs.run import Run
+from effectlog._core.runs.service import RunService
 from effectlog.errors import EffectLogError
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog._core.runs.run import Run
-    from effectlog._core.runs.service import RunService
 
 REQUEST_MARK = "effectlog:http:"
 """Part of every key that ``effectlog.web`` makes. Stored keys contain it, so it must never change."""

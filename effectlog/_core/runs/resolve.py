@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import Struct
 
@@ -10,15 +10,13 @@ from effectlog._base.model import Applied, MarkKind, NotApplied
 from effectlog._base.validation import is_storable
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.registry import effects_named
+from effectlog._core.engine.engine import Runtime
 from effectlog.codec.convert import convert_written, numbers_like
 from effectlog.errors import ActionRefused, ConfigurationError, NotInDoubt
 from effectlog.store import commands as c
+from effectlog.store.optional_reads import OptionalReads
+from effectlog.store.rows import EffectRow, StoredDoubt, StoredRun
 from effectlog.store.rules.approvals import effect_key_of
-
-if TYPE_CHECKING:
-    from effectlog._core.engine.engine import Runtime
-    from effectlog.store.optional_reads import OptionalReads
-    from effectlog.store.rows import EffectRow, StoredDoubt, StoredRun
 
 
 class Decision(Struct, frozen=True):

@@ -7,21 +7,23 @@ import contextlib
 import logging
 import re
 import time
+from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 from weakref import WeakKeyDictionary
 
 from effectlog._base.error_info import TASK_HEADING, as_run_failed, is_final, type_name, with_original
 from effectlog._base.internals.callers import waiting_line
-from effectlog._base.model import MAIL, RunRecord, RunState
+from effectlog._base.model import MAIL, ErrorInfo, RunRecord, RunState
 from effectlog._base.printable import ONLY_REPLAYED, effect_command, one_line
 from effectlog._base.user_warnings import warn, warn_caller
 from effectlog._base.validation import timeout_seconds
 from effectlog._compat.class_names import shown_in
 from effectlog._compat.earlier_paths import loaded
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_loop
 from effectlog._core.context import attempt_or_none
-from effectlog._core.decorators.spec import EndsCall
+from effectlog._core.decorators.spec import Annotation, EndsCall, TaskSpec
 from effectlog._core.decorators.waits import attempt_to_wait_in
 from effectlog._core.effects.codec_outage import guarded
 from effectlog._core.effects.error_fields import loaded_class, read_fields
@@ -40,10 +42,12 @@ from effectlog._core.runs.doubts import contract_of
 from effectlog._core.runs.find import RUN_ID
 from effectlog._core.runs.purged import NO_KEY, Key
 from effectlog._core.runs.send import not_found
+from effectlog._core.runs.service import RunService
 from effectlog._core.worker.maintenance import SILENT_AFTER
 from effectlog._core.worker.outcome import UNSTORED
 from effectlog._core.worker.worker_status import order_of, queues_of, worker_of
-from effectlog.codec import declared, misfit
+from effectlog.clock import Duration
+from effectlog.codec import Codec, declared, misfit
 from effectlog.errors import (
     ConfigurationError,
     DecodingError,
@@ -54,19 +58,9 @@ from effectlog.errors import (
     RunNotFound,
 )
 from effectlog.store.from_url import store_flag
+from effectlog.store.rows import RunEnd, StoredRun
 from effectlog.store.rules.holds_and_waits import doubts_that_hold
 from effectlog.store.rules.undo import PREFIX
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from effectlog._base.model import ErrorInfo
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.decorators.spec import Annotation, TaskSpec
-    from effectlog._core.runs.service import RunService
-    from effectlog.clock import Duration
-    from effectlog.codec import Codec
-    from effectlog.store.rows import RunEnd, StoredRun
 
 logger = logging.getLogger("effectlog")
 

@@ -12,7 +12,7 @@ import logging
 import math
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -22,7 +22,9 @@ from effectlog._base.user_warnings import warn
 from effectlog._core import telemetry
 from effectlog._core.context import CallersTransaction, hooks
 from effectlog._core.decorators.registry import registered
+from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.decorators.task import spec_of
+from effectlog._core.engine.engine import Runtime
 from effectlog._core.features.children.tree import aftermath, handles_failure
 from effectlog._core.features.children.wait import wake_parents
 from effectlog._core.features.once.marks import joined_runs, undone_runs
@@ -31,25 +33,19 @@ from effectlog._core.features.undo.request import undo_of
 from effectlog._core.features.undo.task import undo_task
 from effectlog._core.runs import request_deadline
 from effectlog._core.runs.callers_thread import on_callers_thread
-from effectlog._core.runs.run import note_replay, note_undo, results_of, why_held
+from effectlog._core.runs.enqueue import Enqueuer
+from effectlog._core.runs.run import Run, note_replay, note_undo, results_of, why_held
+from effectlog._core.runs.service import RunService
 from effectlog._core.runs.shared_polling import Poller
+from effectlog._core.telemetry.settings import Traced
 from effectlog._core.worker.execute_attempt import STOP_GRACE, RunningAttempts
 from effectlog._core.worker.shutdown import finish_alone
-from effectlog._core.worker.takeover import dead_owners, end_abandoned, expire
+from effectlog._core.worker.takeover import Abandoned, dead_owners, end_abandoned, expire
 from effectlog.errors import ConfigurationError, EffectLogError, RunNotFound
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import RunEnd, RunRow, StoredRun, StoredSummary
 from effectlog.store.rules.holds_and_waits import FOREVER
-
-if TYPE_CHECKING:
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog._core.engine.engine import Runtime
-    from effectlog._core.runs.enqueue import Enqueuer
-    from effectlog._core.runs.run import Run
-    from effectlog._core.runs.service import RunService
-    from effectlog._core.telemetry.settings import Traced
-    from effectlog._core.worker.takeover import Abandoned
-    from effectlog.store.rows import RunEnd, RunRow, StoredRun, StoredSummary
 
 logger = logging.getLogger("effectlog")
 

@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from effectlog._base.model import MarkKind
+from effectlog._base.model import MarkKind, RunState
 from effectlog._base.validation import is_name, is_storable
+from effectlog._core.engine.engine import Runtime
 from effectlog._core.keys import MAX_KEY_LENGTH
 from effectlog.codec.convert import plain
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound, SignalConflict
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from effectlog._base.model import RunState
-    from effectlog._core.engine.engine import Runtime
 
 
 def signal_command(

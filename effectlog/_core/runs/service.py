@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -14,25 +16,19 @@ from effectlog._base.user_warnings import warn
 from effectlog._base.validation import is_storable
 from effectlog._core import telemetry
 from effectlog._core.attempt.stop import Cancelled, Lost
+from effectlog._core.engine.engine import Runtime
 from effectlog._core.runs.records import folded, longest_word, run_record
-from effectlog._core.runs.resolve import check_settled, effect_of, named_effect, settle_command
+from effectlog._core.runs.resolve import Decision, check_settled, effect_of, named_effect, settle_command
 from effectlog._core.runs.send import not_found, signal_command, state_after
 from effectlog._core.worker import lease_renewal
 from effectlog._core.worker.maintenance import purge
 from effectlog._core.worker.takeover import dead_owners
+from effectlog.codec import Codec
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
 from effectlog.store import commands as c
+from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import EffectRow, RunRow, StoredRun, StoredSummary
 from effectlog.store.rules.undo import NO_WAY_BACK
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
-    from datetime import timedelta
-
-    from effectlog._core.engine.engine import Runtime
-    from effectlog._core.runs.resolve import Decision
-    from effectlog.codec import Codec
-    from effectlog.store.protocol import RunFilter
-    from effectlog.store.rows import EffectRow, RunRow, StoredRun, StoredSummary
 
 _PAGE = 500
 

@@ -5,11 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import time
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
 
 _SILENT_AFTER = 2.0
 """Seconds without a look after which another caller takes over, because a poller's loop may be blocked."""

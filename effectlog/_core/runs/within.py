@@ -5,29 +5,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from collections.abc import Coroutine
+from typing import Any, ParamSpec, TypeVar
 
+from effectlog._base.model import Applied, NotApplied, RunState
 from effectlog._base.validation import is_storable
 from effectlog._compat.class_names import shown_in
 from effectlog._core import telemetry
-from effectlog._core.context import attempt_or_none, place
+from effectlog._core.context import RunningAttempt, attempt_or_none, place
+from effectlog._core.decorators.task import Task
+from effectlog._core.engine.engine import Runtime
 from effectlog._core.features.approvals.answers import answer_command, answer_within
-from effectlog._core.runs.enqueue import before_children
+from effectlog._core.runs.enqueue import Enqueuer, before_children
 from effectlog._core.runs.resolve import check_settled, decision, named_effect, settle_command
+from effectlog._core.runs.run import Run
 from effectlog._core.runs.send import not_found, signal_command, state_after
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
 from effectlog.store.protocol import Concurrent, JoinsTransactions
-
-if TYPE_CHECKING:
-    from collections.abc import Coroutine
-
-    from effectlog._base.model import Applied, NotApplied, RunState
-    from effectlog._core.context import RunningAttempt
-    from effectlog._core.decorators.task import Task
-    from effectlog._core.engine.engine import Runtime
-    from effectlog._core.runs.enqueue import Enqueuer
-    from effectlog._core.runs.run import Run
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
+from effectlog._core.context import RunningAttempt
 from effectlog._core.telemetry import settings
 from effectlog._core.telemetry.open_stores import unwatch, watch
 from effectlog._core.telemetry.settings import (
     SILENT,
     Counts,
+    ObservedAttempt,
     Observer,
     Traced,
     configure,
@@ -17,16 +19,9 @@ from effectlog._core.telemetry.settings import (
     harmless,
     trace_id_of,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog._core.context import RunningAttempt
-    from effectlog._core.telemetry.settings import ObservedAttempt
-    from effectlog.store import commands as c
-    from effectlog.store.commands import Decision
-    from effectlog.store.rows import RunRow, StoredRun
-
+from effectlog.store import commands as c
+from effectlog.store.commands import Decision
+from effectlog.store.rows import RunRow, StoredRun
 
 __all__ = [
     "SILENT",

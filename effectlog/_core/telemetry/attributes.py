@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 from urllib.parse import urlsplit
 
 from effectlog._base.model import EffectState, MarkKind
-from effectlog._core.telemetry.settings import settings
+from effectlog._core.decorators.spec import EffectCall
+from effectlog._core.telemetry.settings import ObservedAttempt, settings
+from effectlog.store.rows import AttemptRow, EffectRow, StoredRun
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog._core.decorators.spec import EffectCall
-    from effectlog._core.telemetry.settings import ObservedAttempt
-    from effectlog.store.rows import AttemptRow, EffectRow, StoredRun
-
-Attributes: TypeAlias = "dict[str, str | int | bool]"
+Attributes: TypeAlias = dict[str, str | int | bool]
 
 
 def message(operation: str, kind: str, destination: str, store: str) -> Attributes:

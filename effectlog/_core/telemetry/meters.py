@@ -2,31 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import lru_cache
-from typing import TYPE_CHECKING, TypeAlias, cast
+from typing import TypeAlias, cast
 
-from opentelemetry.metrics import Observation
+from opentelemetry.metrics import CallbackOptions, Counter, Histogram, MeterProvider, Observation
 
 from effectlog._base.model import WAIT_KINDS, AttemptOutcome, RunState
 from effectlog._base.version import __version__
 from effectlog._core.decorators.registry import declared_effects, registered
 from effectlog._core.telemetry import attributes as names
-from effectlog._core.telemetry.open_stores import watched
-from effectlog._core.telemetry.settings import NAME, SCHEMA, meter_provider, settings
+from effectlog._core.telemetry.open_stores import OpenStore, watched
+from effectlog._core.telemetry.settings import NAME, SCHEMA, Counts, meter_provider, settings
+from effectlog.store import commands as c
+from effectlog.store.rows import RunRow
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable, Iterable, Iterator
-
-    from opentelemetry.metrics import CallbackOptions, Counter, Histogram, MeterProvider
-
-    from effectlog._core.telemetry.open_stores import OpenStore
-    from effectlog._core.telemetry.settings import Counts
-    from effectlog.store import commands as c
-    from effectlog.store.rows import RunRow
-
-    Values: TypeAlias = Iterator[tuple[float, dict[str, str]]]
-    Gauge: TypeAlias = Callable[[OpenStore, float], Values]
-    """A function that yields a gauge's values and attributes. It may reuse a read ``fresh`` seconds old."""
+Values: TypeAlias = Iterator[tuple[float, dict[str, str]]]
+Gauge: TypeAlias = Callable[[OpenStore, float], Values]
+"""A function that yields a gauge's values and attributes. It may reuse a read ``fresh`` seconds old."""
 
 # --- Gauges -------------------------------------------------------------------------------------------------
 # Gauges read the open stores on the thread of the collecting metric reader.

@@ -4,24 +4,20 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+from typing import Any, Generic, TypeAlias, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from effectlog.errors import EffectLogError
 from effectlog.store.optional_reads import OptionalReads
+from effectlog.store.protocol import Backlog, Store
+from effectlog.store.rows import MarkRow
 from effectlog.store.rules.approvals import is_open
 from effectlog.store.rules.rate_limits import is_down
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from effectlog.store.protocol import Backlog, Store
-    from effectlog.store.rows import MarkRow
 
 T = TypeVar("T")
 

@@ -7,19 +7,15 @@ cardinality: they name tasks, effects, destinations, outcomes and states, but ne
 from __future__ import annotations
 
 import threading
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterable
+from typing import Any
 
 from prometheus_client import REGISTRY, CollectorRegistry, Counter, Histogram, Metric
 from prometheus_client.exposition import choose_encoder
 
 from effectlog._core.telemetry.meters import COUNTERS, GAUGES, HISTOGRAMS
-from effectlog._core.telemetry.open_stores import watched
+from effectlog._core.telemetry.open_stores import OpenStore, watched
 from effectlog._core.telemetry.settings import settings
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from effectlog._core.telemetry.open_stores import OpenStore
 
 FRESH = 15.0
 """Seconds to cache a store's gauges, because every worker exposes them and every worker is scraped."""

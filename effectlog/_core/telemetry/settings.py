@@ -9,24 +9,23 @@ import logging
 import os
 import re
 import sys
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar
 
 from effectlog._base import user_warnings
 from effectlog._base.user_warnings import is_first_in_process
+from effectlog._core.context import CurrentAttempt
+from effectlog._core.decorators.spec import EffectCall, TaskSpec
+from effectlog.store import commands as c
+from effectlog.store.rows import EffectRow, MarkRow, StoredRun
 from effectlog.store.working_set import DECIDED
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from contextlib import AbstractContextManager
-
     from opentelemetry.metrics import MeterProvider
     from opentelemetry.trace import TracerProvider
 
-    from effectlog._core.context import CurrentAttempt
-    from effectlog._core.decorators.spec import EffectCall, TaskSpec
-    from effectlog.store import commands as c
-    from effectlog.store.rows import EffectRow, MarkRow, StoredRun
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -11,27 +11,44 @@ import os
 import threading
 import time
 from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager
 from functools import lru_cache
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from types import TracebackType
+from typing import Any
 
 from opentelemetry import context as otel
 from opentelemetry import trace
 from opentelemetry.baggage.propagation import W3CBaggagePropagator
 from opentelemetry.context import Context
-from opentelemetry.trace import INVALID_SPAN, Link, SpanKind, StatusCode, set_span_in_context
+from opentelemetry.trace import (
+    INVALID_SPAN,
+    Link,
+    Span,
+    SpanContext,
+    SpanKind,
+    StatusCode,
+    Tracer,
+    TracerProvider,
+    set_span_in_context,
+)
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from effectlog._base.error_info import describe
 from effectlog._base.model import AttemptOutcome, ErrorInfo, MarkKind, RunState
 from effectlog._base.user_warnings import without_keys
 from effectlog._base.version import __version__
+from effectlog._core.context import RunningAttempt
+from effectlog._core.decorators.spec import EffectCall
 from effectlog._core.telemetry import attributes
+from effectlog._core.telemetry.attributes import Attributes
 from effectlog._core.telemetry.meters import meters, processed
 from effectlog._core.telemetry.settings import (
     NAME,
     NOTHING,
     SCHEMA,
+    ObservedAttempt,
     Observer,
     Traced,
     fields_of,
@@ -41,25 +58,12 @@ from effectlog._core.telemetry.settings import (
 )
 from effectlog.errors import EffectLogControl
 from effectlog.store import commands as c
+from effectlog.store.commands import Decision
+from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, StoredRun
 from effectlog.store.rules.approvals import effect_key_of, question_of, verdict_of
 from effectlog.store.rules.effects import is_decided
 from effectlog.store.rules.holds_and_waits import doubts_that_hold
 from effectlog.store.working_set import DECIDED
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from contextlib import AbstractContextManager
-    from types import TracebackType
-
-    from opentelemetry.trace import Span, SpanContext, Tracer, TracerProvider
-
-    from effectlog._core.context import RunningAttempt
-    from effectlog._core.decorators.spec import EffectCall
-    from effectlog._core.telemetry.attributes import Attributes
-    from effectlog._core.telemetry.settings import ObservedAttempt
-    from effectlog.store.commands import Decision
-    from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, StoredRun
-
 
 FEW = 10
 """The maximum events or links of one kind per span. An SDK keeps 128 and drops the oldest events."""

@@ -7,7 +7,9 @@ the first try, for a dead letter, and whenever the error type is new for the run
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable
+from types import TracebackType
+from typing import Any
 
 from effectlog._base.error_info import describe, is_final, leaves, with_causes
 from effectlog._base.internals.callers import without_our_frames
@@ -17,18 +19,13 @@ from effectlog._base.model import (
     RunState,
 )
 from effectlog._base.printable import ONLY_REPLAYED, sent_by_retry
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.effects.after_error import without_advice
+from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag
+from effectlog.store.rows import EffectRow, NewRun
 from effectlog.store.rules.holds_and_waits import doubts_that_hold
 from effectlog.store.rules.undo import is_child
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from types import TracebackType
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog.store import commands as c
-    from effectlog.store.rows import EffectRow, NewRun
 
 logger = logging.getLogger("effectlog")
 

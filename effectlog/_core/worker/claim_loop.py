@@ -14,28 +14,22 @@ import contextvars
 import logging
 import math
 import time
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import NamedTuple
 
+from effectlog._core.decorators.spec import TaskSpec
+from effectlog._core.engine.engine import Runtime
 from effectlog._core.engine.run_ends import woken
 from effectlog._core.engine.store_outage import is_unavailable, log_level
 from effectlog._core.features.children.wait import wake_parents
-from effectlog._core.worker.execute_attempt import task_limits
-from effectlog._core.worker.takeover import Takeovers, dead_owners, find_abandoned, forget_owners
+from effectlog._core.worker.execute_attempt import RunningAttempts, task_limits
+from effectlog._core.worker.takeover import Abandoned, Takeovers, dead_owners, find_abandoned, forget_owners
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
-from effectlog.store.protocol import Concurrent
+from effectlog.store.protocol import Concurrent, Due
+from effectlog.store.rows import StoredRun
 from effectlog.store.rules.claims import limited_names
 from effectlog.store.turns import AlwaysAlert, Claimant, Lookout, TakesTurns
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
-
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog._core.engine.engine import Runtime
-    from effectlog._core.worker.execute_attempt import RunningAttempts
-    from effectlog._core.worker.takeover import Abandoned
-    from effectlog.store.protocol import Due
-    from effectlog.store.rows import StoredRun
 
 logger = logging.getLogger("effectlog")
 

@@ -11,19 +11,15 @@ record that no later attempt has to write again:
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
 
 from effectlog._base.model import (
     BODY_MARKS,
     AttemptOutcome,
     MarkKind,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from effectlog._base.retry import Retry
-    from effectlog.store.rows import EffectRow, StoredRun
+from effectlog._base.retry import Retry
+from effectlog.store.rows import EffectRow, StoredRun
 
 _OWN_MARKS = (*BODY_MARKS, MarkKind.OVER)
 

@@ -9,8 +9,9 @@ import inspect
 import logging
 import threading
 import time
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from effectlog._base.model import RunState
 from effectlog._base.user_warnings import warn
@@ -20,10 +21,13 @@ from effectlog._core.attempt import around
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.lease import Lease, trusted_until
 from effectlog._core.attempt.stop import Lost, Over, Released, Stop, TimedOut
+from effectlog._core.carried import Carried
 from effectlog._core.child_processes import publish_task_status
+from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.decorators.task import call_arguments
 from effectlog._core.effects import dispatch, sent_keys
 from effectlog._core.effects.fail_over import load_refusals
+from effectlog._core.engine.engine import Runtime
 from effectlog._core.engine.run_ends import end_by
 from effectlog._core.engine.store_outage import is_unavailable
 from effectlog._core.features.children.wait import break_ring
@@ -31,6 +35,7 @@ from effectlog._core.features.undo.task import is_undo_task, limit_names
 from effectlog._core.worker import first_caller
 from effectlog._core.worker.attempt_log import report_end, report_late_error
 from effectlog._core.worker.crash_count import has_crashed_too_often
+from effectlog._core.worker.lease_renewal import Owner
 from effectlog._core.worker.outcome import (
     BodyResult,
     broken,
@@ -47,16 +52,8 @@ from effectlog._core.worker.unused_work import report_unused_work
 from effectlog.codec.named import check_codec
 from effectlog.errors import CodecUnavailable, ConfigurationError, DecodingError, EffectLogError, StoreError
 from effectlog.store import commands as c
+from effectlog.store.rows import RunEnd, StoredRun
 from effectlog.store.rules.undo import begun_mark
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-
-    from effectlog._core.carried import Carried
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog._core.engine.engine import Runtime
-    from effectlog._core.worker.lease_renewal import Owner
-    from effectlog.store.rows import RunEnd, StoredRun
 
 logger = logging.getLogger("effectlog")
 

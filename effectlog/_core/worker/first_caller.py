@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import weakref
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.decorators.spec import Arguments, TaskSpec
-    from effectlog._core.engine.engine import Runtime
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.decorators.spec import Arguments, TaskSpec
+from effectlog._core.engine.engine import Runtime
 
 
 class Returned(NamedTuple):

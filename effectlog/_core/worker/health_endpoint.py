@@ -11,26 +11,22 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import wait
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler
 from io import BytesIO
 from socket import AF_INET6, SHUT_RDWR, socket
-from typing import TYPE_CHECKING, Any
+from typing import Any
+from weakref import WeakSet
 
 from effectlog._base.http_server import PromptServer
 from effectlog._base.internals.forks import abandoned_in_child
 from effectlog._core import telemetry
-from effectlog._core.engine.engine import own_socket
+from effectlog._core.engine.engine import Runtime, own_socket
 from effectlog._core.telemetry.open_stores import SharedRead
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from weakref import WeakSet
-
-    from effectlog._core.engine.engine import Runtime
 
 logger = logging.getLogger("effectlog")
 

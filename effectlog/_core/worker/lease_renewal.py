@@ -13,22 +13,19 @@ import contextlib
 import logging
 import time
 import uuid
-from typing import TYPE_CHECKING
 from weakref import WeakSet
 
 from effectlog._base.internals.forks import on_fork
 from effectlog._base.printable import counted
 from effectlog._base.validation import seconds
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.lease import INTERVAL, PauseDetector, trusted_until
 from effectlog._core.attempt.stop import Cancelled, Lost, Over
+from effectlog._core.engine.engine import Runtime
 from effectlog._core.engine.store_outage import is_unavailable
+from effectlog.clock import Duration
 from effectlog.errors import ConfigurationError, EffectLogError
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.engine.engine import Runtime
-    from effectlog.clock import Duration
 
 logger = logging.getLogger("effectlog")
 

@@ -9,8 +9,8 @@ import os
 import socket
 import time
 from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 from effectlog._base.model import RunState
 from effectlog._base.printable import counted, in_words
@@ -18,24 +18,19 @@ from effectlog._base.user_warnings import warn
 from effectlog._base.validation import seconds
 from effectlog._core import telemetry
 from effectlog._core.decorators.registry import in_queues
+from effectlog._core.decorators.spec import TaskSpec
+from effectlog._core.engine.engine import Engine, Runtime
 from effectlog._core.engine.store_outage import is_unavailable, log_level
 from effectlog._core.features.limits.upkeep import tidy_limits
-from effectlog._core.worker.claim_loop import is_set_within
+from effectlog._core.worker.claim_loop import ClaimLoop, is_set_within
+from effectlog._core.worker.execute_attempt import RunningAttempts
+from effectlog._core.worker.lease_renewal import Owner
 from effectlog._core.worker.takeover import forget_owners
 from effectlog._core.worker.worker_status import report
 from effectlog.errors import ConfigurationError, EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.optional_reads import key_keeper
 from effectlog.store.protocol import Concurrent
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog._core.engine.engine import Engine, Runtime
-    from effectlog._core.worker.claim_loop import ClaimLoop
-    from effectlog._core.worker.execute_attempt import RunningAttempts
-    from effectlog._core.worker.lease_renewal import Owner
 
 logger = logging.getLogger("effectlog")
 

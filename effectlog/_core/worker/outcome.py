@@ -11,8 +11,9 @@ import logging
 import math
 import time
 import traceback
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeGuard, assert_never
+from typing import Any, TypeGuard, assert_never
 
 from msgspec import Struct, structs
 
@@ -31,6 +32,7 @@ from effectlog._base.model import (
     RunState,
 )
 from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stop import (
     Cancelled,
     Held,
@@ -49,13 +51,14 @@ from effectlog._core.attempt.stop import (
     UsedStandIn,
 )
 from effectlog._core.clients.read_errors import retry_delay_of, slow_down_delay_of
-from effectlog._core.decorators.spec import TaskSpec
+from effectlog._core.decorators.spec import ErrorTypes, TaskSpec
 from effectlog._core.effects.error_fields import stored_fields
 from effectlog._core.effects.replay import released
 from effectlog._core.effects.waits import store_now
 from effectlog._core.engine.codec_backoff import CodecBackoff
 from effectlog._core.features.undo.task import undo_run
 from effectlog._core.keys import new_run_id
+from effectlog.codec import Codec
 from effectlog.errors import (
     NEVER_RETRIED,
     CodecUnavailable,
@@ -68,17 +71,9 @@ from effectlog.errors import (
     StoreTrouble,
 )
 from effectlog.store import commands as c
-from effectlog.store.rows import NewRun
+from effectlog.store.rows import NewRun, StoredRun
 from effectlog.store.rules.effects import is_decided
 from effectlog.store.rules.undo import NO_WAY_BACK
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.decorators.spec import ErrorTypes, TaskSpec
-    from effectlog.codec import Codec
-    from effectlog.store.rows import StoredRun
 
 logger = logging.getLogger("effectlog")
 

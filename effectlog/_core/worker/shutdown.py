@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import contextlib
 import logging
 import math
@@ -12,21 +13,15 @@ import socket
 import sys
 import threading
 import time
-from typing import TYPE_CHECKING, Any, NoReturn
+from collections.abc import Callable, Coroutine
+from types import FrameType
+from typing import Any, NoReturn
 
 from effectlog._base.internals.forks import on_fork
-from effectlog._core.engine.engine import own_socket
-from effectlog._core.worker.execute_attempt import STOP_GRACE, named
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.engine.engine import Engine, own_socket
+from effectlog._core.worker.execute_attempt import STOP_GRACE, RunningAttempts, named
 from effectlog.errors import ConfigurationError, EffectLogError
-
-if TYPE_CHECKING:
-    import concurrent.futures
-    from collections.abc import Callable, Coroutine
-    from types import FrameType
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.engine.engine import Engine
-    from effectlog._core.worker.execute_attempt import RunningAttempts
 
 logger = logging.getLogger("effectlog")
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
@@ -14,23 +14,19 @@ from effectlog._base import user_warnings
 from effectlog._base.model import WORKER_LOST, AttemptOutcome, ErrorInfo, RunState
 from effectlog._core import telemetry
 from effectlog._core.context import hooks
+from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.engine.batches import is_busy
+from effectlog._core.engine.engine import Engine
 from effectlog._core.engine.store_outage import log_level
 from effectlog._core.worker.attempt_log import retry_advice
 from effectlog._core.worker.crash_count import crashes_without_progress
 from effectlog._core.worker.lease_renewal import why_lapsed
 from effectlog._core.worker.outcome import dead_letter_run
+from effectlog.codec import Codec
 from effectlog.errors import CodecUnavailable, EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
-
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog._core.engine.engine import Engine
-    from effectlog.codec import Codec
-    from effectlog.store.protocol import Store
-    from effectlog.store.rows import RunRow, StoredRun
+from effectlog.store.protocol import Store
+from effectlog.store.rows import RunRow, StoredRun
 
 logger = logging.getLogger("effectlog")
 

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from typing import TYPE_CHECKING
 
 from effectlog._base.model import (
     EffectState,
     MarkKind,
 )
 from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.attempt import Attempt
 from effectlog.store.from_url import store_flag
 from effectlog.store.rules.holds_and_waits import doubts_that_hold
-
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
 
 logger = logging.getLogger("effectlog")
 

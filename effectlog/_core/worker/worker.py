@@ -14,14 +14,18 @@ import socket
 import sys
 import uuid
 import warnings
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Coroutine, Mapping
+from types import TracebackType
+from typing import Any
 
 from effectlog._base.internals.callers import users_line
 from effectlog._base.user_warnings import warn_if_silenced
 from effectlog._base.validation import seconds, timeout_seconds
 from effectlog._compat.class_names import shown_in
 from effectlog._core.decorators.registry import in_queues
-from effectlog._core.features.schedules.ticker import Ticker
+from effectlog._core.decorators.spec import TaskSpec
+from effectlog._core.engine.engine import Runtime
+from effectlog._core.features.schedules.ticker import MakeRun, Ticker
 from effectlog._core.features.undo.task import with_undo_tasks
 from effectlog._core.worker.claim_loop import ClaimLoop
 from effectlog._core.worker.execute_attempt import RunningAttempts
@@ -29,18 +33,10 @@ from effectlog._core.worker.health_endpoint import Health, HealthEndpoint
 from effectlog._core.worker.lease_renewal import Owner
 from effectlog._core.worker.maintenance import LoopWatch, Upkeep
 from effectlog._core.worker.shutdown import Drain, Signals, on_loop
+from effectlog.clock import Duration
 from effectlog.errors import ConfigurationError, EffectLogError
 from effectlog.store import commands as c
 from effectlog.store.optional_reads import check_orders
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping
-    from types import TracebackType
-
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog._core.engine.engine import Runtime
-    from effectlog._core.features.schedules.ticker import MakeRun
-    from effectlog.clock import Duration
 
 logger = logging.getLogger("effectlog")
 

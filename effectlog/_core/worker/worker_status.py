@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from msgspec import DecodeError, json
 
 from effectlog._base.printable import shell_word
 from effectlog._core.decorators.registry import DEFAULT_QUEUE, in_queues, registered
+from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.features.undo.task import with_undo_tasks
-from effectlog.store.protocol import reported_tasks
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog.store.protocol import WorkerRow
+from effectlog.store.protocol import WorkerRow, reported_tasks
 
 
 @dataclass(frozen=True, slots=True)

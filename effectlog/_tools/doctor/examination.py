@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any
+from datetime import datetime, timedelta
+from typing import Any
 
 from effectlog._base.error_info import is_final
-from effectlog._base.model import UNREADABLE_HERE, MarkKind, RunState
+from effectlog._base.model import UNREADABLE_HERE, LimitRecord, MarkKind, RunState, RunSummary
 from effectlog._base.printable import ONLY_REPLAYED, counted, moment, sent_by_retry, shell_word
+from effectlog._core.engine.engine import Engine
 from effectlog._core.features.approvals.answers import open_questions
 from effectlog._core.features.children.tree import aftermath_among
 from effectlog._core.features.children.wait import ring_of
 from effectlog._core.runs.records import run_summary
+from effectlog._core.runs.service import RunService
 from effectlog._core.worker.worker_status import worker_of
 from effectlog._tools.operator.formats import size, span
 from effectlog._tools.operator.undo_progress import undos_of
@@ -28,16 +32,8 @@ from effectlog._tools.operator.workers import (
 )
 from effectlog.clock import utc
 from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import StoredDoubt
 from effectlog.store.rules.schedules import is_ahead
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime, timedelta
-
-    from effectlog._base.model import LimitRecord, RunSummary
-    from effectlog._core.engine.engine import Engine
-    from effectlog._core.runs.service import RunService
-    from effectlog.store.rows import StoredDoubt
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from functools import cache
-from typing import TYPE_CHECKING
 
 from effectlog._base.model import MarkKind, RunState
 from effectlog._base.printable import counted, shell_word
-from effectlog._core.decorators.registry import effects_named, registered
+from effectlog._core.decorators.registry import DeclaredEffect, effects_named, registered
+from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.decorators.task import call_arguments
 from effectlog._core.effects.replay import as_answered
 from effectlog._core.keys import differing, shown
@@ -17,16 +18,10 @@ from effectlog._core.runs.moved_tasks import may_have_moved
 from effectlog.codec import Codec, declared, decode_to_show, misfit
 from effectlog.errors import CodecUnavailable, DecodingError
 from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import EffectRow, StoredRun
 from effectlog.store.rules.late_outcomes import is_late_outcome
 from effectlog.store.rules.undo import PREFIX, begun_mark
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator
-
-    from effectlog._core.decorators.registry import DeclaredEffect
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog.store.rows import EffectRow, StoredRun
-    from effectlog.store.sql.reads import SqlReads
+from effectlog.store.sql.reads import SqlReads
 
 _OLDEST = 1000
 """The number of each task's runs to compare."""

@@ -7,7 +7,7 @@ import types
 import typing
 from collections import Counter
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import Struct, field
 
@@ -24,12 +24,10 @@ from effectlog._core.runs.doubts import (
     kinds_of,
 )
 from effectlog._core.runs.resolve import effect_of
+from effectlog._core.runs.service import RunService
 from effectlog.codec.convert import has_digits, numbers_like
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from effectlog._core.runs.service import RunService
 
 
 async def count_doubts(log: RunService, wanted: DoubtFilter) -> Counter[tuple[str, str]]:

@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from types import MappingProxyType
-from typing import TYPE_CHECKING
 
+from effectlog._base.model import EffectRecord, ErrorInfo, Waiting
 from effectlog._base.printable import counted, moment, one_line
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
-
-    from effectlog._base.model import EffectRecord, ErrorInfo, Waiting
 
 _OURS = re.compile(r"^effectlog\.(?:errors\.)?(\w+)$")
 _AWAITED = {"rate": "a slot: rate limit", "doubt": "the next check of the in-doubt effect"}

@@ -2,27 +2,36 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
-from effectlog._base.model import UNREADABLE_HERE, MarkKind, RunState
+from effectlog._base.model import (
+    UNREADABLE_HERE,
+    ErrorInfo,
+    LimitRecord,
+    MarkKind,
+    RunRecord,
+    RunState,
+    Waiting,
+)
 from effectlog._base.printable import counted, moment
 from effectlog._core.features.undo.request import state_in_words
 from effectlog._core.runs.records import run_summary
+from effectlog._core.runs.service import RunService
 from effectlog._core.worker.worker_status import worker_of
 from effectlog._tools.operator.formats import ago, awaited, error_text
 from effectlog._tools.operator.undo_progress import undos_of
-from effectlog._tools.operator.workers import known_tasks, pauses, slot_usage, unserved_queues, workers_of
+from effectlog._tools.operator.workers import (
+    SlotUsage,
+    known_tasks,
+    pauses,
+    slot_usage,
+    unserved_queues,
+    workers_of,
+)
 from effectlog.clock import utc
+from effectlog.store.rows import StoredSummary
 from effectlog.store.rules.late_outcomes import executing_now
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-
-    from effectlog._base.model import ErrorInfo, LimitRecord, RunRecord, Waiting
-    from effectlog._core.runs.service import RunService
-    from effectlog._tools.operator.workers import SlotUsage
-    from effectlog.store.rows import StoredSummary
 
 _QUEUED = RunState.PENDING, RunState.WAITING
 

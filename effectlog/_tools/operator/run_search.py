@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import re
 import unicodedata
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from effectlog._base.inputs import BLANKS, QUOTES, stray_character, visible
 from effectlog._base.model import MarkKind
@@ -16,15 +16,11 @@ from effectlog._base.printable import shell_word, shown
 from effectlog._base.validation import LONGEST_NAME, is_storable
 from effectlog._core.runs.find import MOST_NAMED, RUN_ID, refuse_stray, some_of
 from effectlog._core.runs.purged import Key
+from effectlog._core.runs.service import RunService
 from effectlog._tools.operator.parsing import plain_dashes, read_id
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
 from effectlog.store.protocol import RunFilter
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from effectlog._core.runs.service import RunService
-    from effectlog.store.rows import StoredSummary
+from effectlog.store.rows import StoredSummary
 
 _SHORTEST = 4
 """Minimum length of a partial run id. Shorter input is more likely an order number."""

@@ -3,26 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
+from datetime import datetime
 
-from effectlog._base.model import RunState
+from effectlog._base.model import LimitRecord, RunState
 from effectlog._base.printable import counted
 from effectlog._core.features.limits.upkeep import list_limits
+from effectlog._core.runs.service import RunService
 from effectlog._core.worker.maintenance import SILENT_AFTER
 from effectlog._core.worker.worker_status import Order, order_of, queues_of, worker_of
 from effectlog.clock import utc
 from effectlog.store.commands import SUSPECT_CRASHES
 from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import StoredSummary
 from effectlog.store.rules.undo import PREFIX
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Iterator, Sequence
-    from datetime import datetime
-
-    from effectlog._base.model import LimitRecord
-    from effectlog._core.runs.service import RunService
-    from effectlog.store.rows import StoredSummary
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,11 +8,12 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import date, datetime
 from decimal import Context, Decimal
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 from msgspec import Struct
@@ -21,15 +22,9 @@ from effectlog._base.inputs import visible
 from effectlog._base.model import Applied
 from effectlog._base.printable import counted, shown
 from effectlog._tools.reconcile.amounts_and_dates import DATE_ORDERS, DECIMAL_MARKS, amounts, currency, dates
-from effectlog._tools.reconcile.export import cell_text
+from effectlog._tools.reconcile.export import Export, Line, cell_text
+from effectlog._tools.reconcile.plan import Match, Wanted
 from effectlog.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-
-    from effectlog._tools.reconcile.export import Export, Line
-    from effectlog._tools.reconcile.plan import Match, Wanted
-
 
 # --- Reading cells ------------------------------------------------------------------------------------------
 

@@ -7,12 +7,13 @@ import csv
 import io
 import re
 from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import Any, BinaryIO
 
 from msgspec import Struct
 
@@ -21,10 +22,6 @@ from effectlog._base.printable import counted
 from effectlog._tools.operator.formats import shortened, size
 from effectlog._tools.operator.parsing import DASHES, marked_encoding, open_file
 from effectlog.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Sequence
-
 
 # --- Reading a CSV file -------------------------------------------------------------------------------------
 # Invariant: the caller receives all text in the file, and a row that may be a damaged payment is refused.

@@ -9,20 +9,17 @@ from __future__ import annotations
 import math
 import re
 from bisect import bisect
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from hashlib import blake2b
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
+from effectlog._base.model import Applied
 from effectlog._base.printable import counted, moment, shell_word, shown
+from effectlog._tools.reconcile.export import Export, Line
 from effectlog.clock import utc
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
-
-    from effectlog._base.model import Applied
-    from effectlog._tools.reconcile.export import Export, Line
 
 SHORTEST_SETTLE = 3600.0
 """Minimum seconds to allow for a payment to appear in an export, even if the contract promises less."""

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from functools import partial
 from heapq import heappush, heappushpop
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -15,23 +16,16 @@ from effectlog._base.model import Applied, EffectState
 from effectlog._base.printable import shown
 from effectlog._core.keys import operation_id
 from effectlog._core.keys.identity import OtherSecretError
-from effectlog._core.runs.doubts import contract_of, doubts, earlier_results
+from effectlog._core.runs.doubts import DoubtFilter, contract_of, doubts, earlier_results
+from effectlog._core.runs.service import RunService
 from effectlog._tools.reconcile.amounts_and_dates import amounts
 from effectlog._tools.reconcile.columns import Columns, Payment
-from effectlog._tools.reconcile.export import Export
-from effectlog._tools.reconcile.plan import Case, Known, Plan, Window, plan
+from effectlog._tools.reconcile.export import Export, Line
+from effectlog._tools.reconcile.plan import Answer, Case, Known, Plan, Scope, Wanted, Window, plan
 from effectlog.codec import decode_to_show, fingerprint
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-
-    from effectlog._core.runs.doubts import DoubtFilter
-    from effectlog._core.runs.service import RunService
-    from effectlog._tools.reconcile.export import Line
-    from effectlog._tools.reconcile.plan import Answer, Scope, Wanted
-    from effectlog.store.rows import EffectRow, StoredDoubt
+from effectlog.store.rows import EffectRow, StoredDoubt
 
 _AT_A_TIME = 200
 _PAGE = 5000

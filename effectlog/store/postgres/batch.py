@@ -12,16 +12,19 @@ locked rows, so workers wait for each other only to claim a task with a concurre
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
 from effectlog._base.model import RunState
 from effectlog.store import commands as c
+from effectlog.store.postgres.connection import Querying
 from effectlog.store.postgres.driver_errors import LostRaceError, is_unstorable
 from effectlog.store.postgres.news import ANYTHING, Hint, News, hints, merged
 from effectlog.store.postgres.schema import claim_lock_key, lock_key
+from effectlog.store.rows import RunRow, StoredRun
 from effectlog.store.rules import claims, key_turns
 from effectlog.store.rules.claims import limited_names
 from effectlog.store.rules.execute import needs
@@ -29,14 +32,7 @@ from effectlog.store.sql import row_mapping
 from effectlog.store.sql.row_mapping import COLUMNS, Columns
 from effectlog.store.sql.statements import columns_in
 from effectlog.store.sql.transaction import SqlBatch, marked_run
-from effectlog.store.working_set import WorkingSet
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-
-    from effectlog.store.postgres.connection import Querying
-    from effectlog.store.rows import RunRow, StoredRun
-    from effectlog.store.working_set import RowsNeeded
+from effectlog.store.working_set import RowsNeeded, WorkingSet
 
 LEASE_CLOCK = "server"
 """Leases use the server's wall clock, which stays valid after a restart or a standby's promotion."""

@@ -13,18 +13,15 @@ import os
 import re
 import socket
 import sys
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from typing import Any, Protocol, TypeVar, cast
+from weakref import WeakSet
 
 import asyncpg  # type: ignore[import-untyped]
 
 from effectlog._base.internals.forks import abandoned_in_child
 from effectlog.store.postgres.address import earlier_reading, resolved
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-    from weakref import WeakSet
-
-    from effectlog.store.postgres_url import Host, PostgresUrl
+from effectlog.store.postgres_url import Host, PostgresUrl
 
 T = TypeVar("T")
 

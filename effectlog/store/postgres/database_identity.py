@@ -7,15 +7,11 @@ start time, so a caller that finds a mismatch must compare fresh identities from
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from effectlog.clock import utc
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from effectlog.store.postgres.connection import Querying
+from effectlog.store.postgres.connection import Querying
 
 
 @dataclass(frozen=True)

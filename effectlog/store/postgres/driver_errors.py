@@ -6,14 +6,11 @@ All SQLSTATE codes are defined here.
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
 
 import asyncpg  # type: ignore[import-untyped]
 
 from effectlog.errors import StoreError, StoreRefused, StoreTrouble
-
-if TYPE_CHECKING:
-    from effectlog.store.postgres_url import PostgresUrl
+from effectlog.store.postgres_url import PostgresUrl
 
 # Serialization failure, deadlock, and cancellation by statement_timeout or pg_cancel_backend.
 # https://www.postgresql.org/docs/current/errcodes-appendix.html

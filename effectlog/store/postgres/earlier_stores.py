@@ -4,22 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from typing import TYPE_CHECKING
+from collections.abc import AsyncIterator, Mapping
 
 import asyncpg  # type: ignore[import-untyped]
 
 from effectlog.errors import StoreRefused
 from effectlog.store.postgres.address import earlier_reading, place, resolved
-from effectlog.store.postgres.connection import abandon, apart, time_limit
-from effectlog.store.postgres.database_identity import which_database
+from effectlog.store.postgres.connection import Connection, abandon, apart, time_limit
+from effectlog.store.postgres.database_identity import Database, which_database
 from effectlog.store.postgres.driver_errors import is_crowded
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
-
-    from effectlog.store.postgres.connection import Connection
-    from effectlog.store.postgres.database_identity import Database
-    from effectlog.store.postgres_url import PostgresUrl
+from effectlog.store.postgres_url import PostgresUrl
 
 logger = logging.getLogger("effectlog")
 

@@ -6,13 +6,10 @@ import asyncio
 import os
 import re
 import sys
+from collections.abc import Callable, Iterable
 from functools import cache
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
 
 EXIT_INTERVAL = 0.02
 """Seconds between checks of a process whose exit the kernel can't report."""

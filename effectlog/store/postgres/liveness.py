@@ -13,19 +13,15 @@ import logging
 import os
 import secrets
 import time
+from collections.abc import Awaitable, Callable, Mapping
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from effectlog.errors import StoreError
-from effectlog.store.postgres.connection import SESSION_APPLICATION, filled
+from effectlog.store.postgres.connection import SESSION_APPLICATION, Connection, filled
 from effectlog.store.postgres.driver_errors import LOCK_TIMEOUT, is_lost, sqlstate
 from effectlog.store.postgres.host_processes import HIDDEN, Neighbours, greeting, process_start, this_process
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
-
-    from effectlog.store.postgres.connection import Connection
-    from effectlog.store.postgres.session import Session
+from effectlog.store.postgres.session import Session
 
 logger = logging.getLogger("effectlog")
 

@@ -11,21 +11,17 @@ import math
 import random
 import threading
 import time
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any
 
+from effectlog.store import commands as c
 from effectlog.store.postgres.host_processes import this_host
-from effectlog.store.postgres.news import ANYTHING, Hint, digest
+from effectlog.store.postgres.liveness import PostgresLiveness
+from effectlog.store.postgres.news import ANYTHING, Announcer, Hint, digest
 from effectlog.store.protocol import TO_WAKE, Due
+from effectlog.store.rows import StoredRun
 from effectlog.store.rules.claims import limited_names
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
-
-    from effectlog.store import commands as c
-    from effectlog.store.postgres.liveness import PostgresLiveness
-    from effectlog.store.postgres.news import Announcer
-    from effectlog.store.rows import StoredRun
-    from effectlog.store.turns import Claimant
+from effectlog.store.turns import Claimant
 
 POLL = 1.0
 """Seconds between polls. Behind a pooler, where no notification arrives, it is half as long."""

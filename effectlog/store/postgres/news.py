@@ -14,19 +14,15 @@ import math
 import secrets
 import zlib
 from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from effectlog._base.model import MarkKind, RunState
-from effectlog.store.postgres.connection import filled
+from effectlog.store.postgres.connection import Connection, filled
+from effectlog.store.postgres.liveness import PostgresLiveness
 from effectlog.store.rules.holds_and_waits import FOREVER
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-
-    from effectlog.store.postgres.connection import Connection
-    from effectlog.store.postgres.liveness import PostgresLiveness
-    from effectlog.store.working_set import WorkingSet
+from effectlog.store.working_set import WorkingSet
 
 logger = logging.getLogger("effectlog")
 

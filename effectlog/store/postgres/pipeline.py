@@ -11,24 +11,20 @@ import re
 import selectors
 import struct
 import time
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import psycopg
 from psycopg import pq
 from psycopg.adapt import AdaptersMap, Transformer
+from psycopg.pq.abc import PGconn, PGresult
 from psycopg.types.array import register_all_arrays
 
 from effectlog.store.postgres.address import CONNECT_TIMEOUT, resolved
 from effectlog.store.postgres.connection import APPLICATION
 from effectlog.store.postgres.standby import STANDBY_WAIT, WaitCancelledError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    from psycopg.pq.abc import PGconn, PGresult
-
-    from effectlog.store.postgres_url import PostgresUrl
+from effectlog.store.postgres_url import PostgresUrl
 
 # ``select`` fails for high descriptor numbers, but Windows has nothing else.
 _Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)

@@ -8,7 +8,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-from typing import TYPE_CHECKING, Any, cast
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, cast
 
 import asyncpg  # type: ignore[import-untyped]
 
@@ -25,12 +26,8 @@ from effectlog.store.postgres.connection import (
     time_limit,
 )
 from effectlog.store.postgres.driver_errors import is_crowded
+from effectlog.store.postgres_url import PostgresUrl
 from effectlog.store.sql.statements import statements
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
-
-    from effectlog.store.postgres_url import PostgresUrl
 
 TRIM_INTERVAL, _BUSY = 2.0, 8
 """A pool is quiet, and keeps only one connection, unless this many loans overlap within these seconds."""

@@ -10,19 +10,14 @@ import hashlib
 import json
 import re
 import warnings
-from typing import TYPE_CHECKING, Any
+from collections.abc import Mapping
+from typing import Any
 
 from effectlog.errors import EffectLogWarning, StoreRefused
-from effectlog.store.postgres.connection import apart
+from effectlog.store.postgres.connection import Connection, Querying, apart
 from effectlog.store.postgres.driver_errors import NO_PRIVILEGE, is_lost, sqlstate
 from effectlog.store.postgres_url import parse_url
 from effectlog.store.sql.statements import in_use, is_early, missing_migrations, statements
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from effectlog.store.postgres.connection import Connection, Querying
-
 
 # --- Reading the facts --------------------------------------------------------------------------------------
 

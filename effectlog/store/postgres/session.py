@@ -13,15 +13,11 @@ import contextvars
 import logging
 import random
 import time
-from typing import TYPE_CHECKING, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
-from effectlog.store.postgres.connection import IDLE_LIFETIME, abandon, time_limit
+from effectlog.store.postgres.connection import IDLE_LIFETIME, Connection, abandon, time_limit
 from effectlog.store.postgres.driver_errors import is_lost
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog.store.postgres.connection import Connection
 
 T = TypeVar("T")
 logger = logging.getLogger("effectlog")

@@ -7,14 +7,12 @@ transaction is then visible, but a failover could lose it, so the store treats i
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-
-    from effectlog.store.postgres.connection import Connection, Querying
+from effectlog.store.postgres.connection import Connection, Querying
 
 STANDBY_WAIT = "SyncRepWaitForLSN"
 """The server function that emits the warning. The warning has no specific code, and its text is localized."""

@@ -11,11 +11,16 @@ import math
 import os
 import threading
 import time
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog._base.validation import seconds
+from effectlog.clock import Clock, Duration
 from effectlog.errors import ConfigurationError, StoreClosed
+from effectlog.store import commands as c
 from effectlog.store.caller_transactions import refuse_awaited, without_waiting
 from effectlog.store.postgres import schema as postgres_schema
 from effectlog.store.postgres.batch import LEASE_CLOCK, Batch, SetAside, apply_batch
@@ -28,7 +33,7 @@ from effectlog.store.postgres.connection import (
     apart,
     connect,
 )
-from effectlog.store.postgres.database_identity import which_database
+from effectlog.store.postgres.database_identity import Database, which_database
 from effectlog.store.postgres.driver_errors import refused, translated
 from effectlog.store.postgres.earlier_stores import first_connection, refuse_moved
 from effectlog.store.postgres.liveness import PostgresLiveness
@@ -42,31 +47,24 @@ from effectlog.store.postgres.server_clock import ServerClock
 from effectlog.store.postgres.session import Session
 from effectlog.store.postgres.user_transactions import caller_transactions
 from effectlog.store.postgres.user_transactions.after_commit import AfterCommit
-from effectlog.store.postgres.user_transactions.effect_transactions import EffectTransactions, LoopPools
+from effectlog.store.postgres.user_transactions.effect_transactions import (
+    BlockingTransaction,
+    EffectTransactions,
+    LoopPools,
+    OpenTransaction,
+)
 from effectlog.store.postgres_url import checked_schema, parse_url
-from effectlog.store.probe import DryRunStore
+from effectlog.store.probe import DryRunStore, DryRunTarget
+from effectlog.store.protocol import Apply
+from effectlog.store.rows import RunEnd, RunRow
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.reads import SqlReads, health_counts, load_whole
+from effectlog.store.sql.statements import Fetch
+from effectlog.store.turns import Claimant, Lookout
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Sequence
-    from concurrent.futures import Future
-    from contextlib import AbstractAsyncContextManager, AbstractContextManager
-
-    from effectlog.clock import Clock, Duration
-    from effectlog.store import commands as c
-    from effectlog.store.postgres.database_identity import Database
     from effectlog.store.postgres.own_writes.commit_thread import CommitThread
     from effectlog.store.postgres.user_transactions.blocking_pool import BlockingPool
-    from effectlog.store.postgres.user_transactions.effect_transactions import (
-        BlockingTransaction,
-        OpenTransaction,
-    )
-    from effectlog.store.probe import DryRunTarget
-    from effectlog.store.protocol import Apply
-    from effectlog.store.rows import RunEnd, RunRow
-    from effectlog.store.sql.statements import Fetch
-    from effectlog.store.turns import Claimant, Lookout
 
 T = TypeVar("T")
 

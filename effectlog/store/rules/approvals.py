@@ -6,23 +6,18 @@ match the newest question and be approved. A rejection is final. The first answe
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from hashlib import blake2b
-from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
 
 from effectlog._base.model import MarkKind
 from effectlog.store import commands as c
-from effectlog.store.rows import MarkRow, Question, Verdict
+from effectlog.store.rows import EffectRow, MarkRow, Question, RunRow, Verdict
 from effectlog.store.rules.holds_and_waits import resume_if_decided
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-
-    from effectlog.store.rows import EffectRow, RunRow
-    from effectlog.store.working_set import MarkId, WorkingSet
+from effectlog.store.working_set import MarkId, WorkingSet
 
 SHOWN = "what the question shows"
 """Names one more fingerprint, which a question gets once a row that it shows has changed."""

@@ -6,14 +6,10 @@ and ``wake_parent`` checks them later. Every finished wait is therefore flagged 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from effectlog._base.model import MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rules.holds_and_waits import resume
-
-if TYPE_CHECKING:
-    from effectlog.store.working_set import WorkingSet
+from effectlog.store.working_set import WorkingSet
 
 
 def wake_parent(working_set: WorkingSet, command: c.Wake) -> c.Outcome:

@@ -9,11 +9,10 @@ changing the originals.
 from __future__ import annotations
 
 from copy import copy
-from typing import TYPE_CHECKING
 
 from effectlog._base.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
-from effectlog.store.rows import EffectRow, MarkRow
+from effectlog.store.rows import EffectRow, MarkRow, RunRow
 from effectlog.store.rules.approvals import is_unapproved
 from effectlog.store.rules.holds_and_waits import resume, resume_if_decided
 from effectlog.store.rules.late_outcomes import (
@@ -30,11 +29,7 @@ from effectlog.store.rules.late_outcomes import (
 )
 from effectlog.store.rules.rate_limits import count, is_stopped
 from effectlog.store.rules.undo import keep_arguments
-
-if TYPE_CHECKING:
-    from effectlog.store.rows import RunRow
-    from effectlog.store.working_set import WorkingSet
-
+from effectlog.store.working_set import WorkingSet
 
 BY_LOOK_UP = "look-up"
 """The ``resolved_by`` value of an effect that a look-up settled."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
 
 from effectlog._base.model import MarkKind
 from effectlog.store import commands as c
@@ -16,12 +17,7 @@ from effectlog.store.rules import (
     schedules,
     undo,
 )
-from effectlog.store.working_set import MarkId, RowsNeeded
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-
-    from effectlog.store.working_set import WorkingSet
+from effectlog.store.working_set import MarkId, RowsNeeded, WorkingSet
 
 _RULES: Mapping[type, Callable[[WorkingSet, Any], c.Outcome]] = {
     c.StartEffect: effects.start,

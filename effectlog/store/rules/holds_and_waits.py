@@ -15,19 +15,13 @@ calls ``resume``.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
 from effectlog._base.model import UNFIT_SIGNAL, AttemptOutcome, MarkKind, Policy, RunState
 from effectlog.store import commands as c
-from effectlog.store.rows import MarkRow, WaitRow
+from effectlog.store.rows import EffectRow, MarkRow, RunRow, WaitRow
 from effectlog.store.rules.rate_limits import keep_slot
-from effectlog.store.working_set import move_run
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from effectlog.store.rows import EffectRow, RunRow
-    from effectlog.store.working_set import WorkingSet
+from effectlog.store.working_set import WorkingSet, move_run
 
 FOREVER = 253402214400.0
 """The due time of a wait without a deadline: 9999-12-31, the last day that a datetime can represent."""

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Iterable
+from typing import NamedTuple
 
 from effectlog._base.model import RunState
+from effectlog.store import commands as c
 from effectlog.store.working_set import KeyRow
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from effectlog.store import commands as c
 
 BLANK = "{}"
 """The stored fingerprints of an erased run's key. Builds of 0.1 take anything but an object for damage."""

@@ -8,18 +8,15 @@ store compares keys, because its collation may differ from Python's.
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias, TypeVar
+from collections.abc import Generator, Sequence
+from typing import NamedTuple, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
 from effectlog.store import commands as c
 from effectlog.store.rules import claims
 from effectlog.store.rules.claims import Row, due_order
-
-if TYPE_CHECKING:
-    from collections.abc import Generator, Sequence
-
-    from effectlog.store.working_set import WorkingSet
+from effectlog.store.working_set import WorkingSet
 
 WINDOW = 200
 """How many of a task's oldest due runs a claim reads."""

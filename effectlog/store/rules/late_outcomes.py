@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from effectlog._base.error_info import storable
 from effectlog._base.model import EffectState, RunState
-
-if TYPE_CHECKING:
-    from effectlog.store.rows import EffectRow, RunRow, UnsettledEffect
-    from effectlog.store.working_set import WorkingSet
+from effectlog.store.rows import EffectRow, RunRow, UnsettledEffect
+from effectlog.store.working_set import WorkingSet
 
 
 def executing_now(run: RunRow, effect: EffectRow | UnsettledEffect) -> bool:

@@ -13,15 +13,11 @@ at any time. During an outage, one request is admitted after each pause: the *pr
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Mapping
 
 from effectlog.store import commands as c
 from effectlog.store.rows import LimitRow
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-
-    from effectlog.store.working_set import RowsNeeded, WorkingSet
+from effectlog.store.working_set import RowsNeeded, WorkingSet
 
 URGENT, AGAIN, NEW = range(3)
 """The lanes: resends and look-ups (their send horizon is running), callers refused at their slot, others.

@@ -6,23 +6,15 @@ run ends ``succeeded`` or ``failed`` while one of its effects needs a decision.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from effectlog._base.model import AttemptOutcome, MarkKind, RunState
+from effectlog._base.model import AttemptOutcome, ErrorInfo, MarkKind, RunState
 from effectlog.store import commands as c
-from effectlog.store.rows import AttemptRow
+from effectlog.store.rows import AttemptRow, RunRow
 from effectlog.store.rules import undo
 from effectlog.store.rules.approvals import make_void, open_until
 from effectlog.store.rules.holds_and_waits import FOREVER, rest, resume
 from effectlog.store.rules.kept_keys import to_compare
 from effectlog.store.rules.late_outcomes import returned, settle_by_late_outcome
-from effectlog.store.working_set import RowsNeeded, insert_runs, move_run
-
-if TYPE_CHECKING:
-    from effectlog._base.model import ErrorInfo
-    from effectlog.store.rows import RunRow
-    from effectlog.store.working_set import WorkingSet
-
+from effectlog.store.working_set import RowsNeeded, WorkingSet, insert_runs, move_run
 
 _CLAIMABLE = frozenset({RunState.PENDING, RunState.WAITING, RunState.HELD})
 """A run stays ``waiting`` after its wait expires, or ``held`` after its question expires, until claimed."""

@@ -7,8 +7,9 @@ caller read it. Exactly one worker therefore creates the run, and a crash can't 
 from __future__ import annotations
 
 import itertools
+from collections.abc import Iterator
 from datetime import UTC, datetime, tzinfo
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -17,11 +18,7 @@ from effectlog.store import commands as c
 from effectlog.store.rows import ScheduleRow
 from effectlog.store.rules.holds_and_waits import FOREVER
 from effectlog.store.rules.runs import create
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from effectlog.store.working_set import WorkingSet
+from effectlog.store.working_set import WorkingSet
 
 
 def put(working_set: WorkingSet, command: c.PutSchedules) -> c.Outcome:

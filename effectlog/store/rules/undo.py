@@ -9,18 +9,12 @@ An undo uses only rows that every released build can read, and that its purge de
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
 from effectlog._base.model import EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
-from effectlog.store.rows import MarkRow
-from effectlog.store.working_set import insert_runs
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from effectlog.store.rows import EffectRow, NewRun, RunRow
-    from effectlog.store.working_set import MarkId, WorkingSet
+from effectlog.store.rows import EffectRow, MarkRow, NewRun, RunRow
+from effectlog.store.working_set import MarkId, WorkingSet, insert_runs
 
 PREFIX = "undo:"
 """Begins the name of an undo's task, and the key of each of its effects."""

@@ -2,35 +2,31 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import groupby
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
 from effectlog._base.model import MarkKind, RunState
-from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, WorkerRow
-from effectlog.store.rows import FIRST_PLACE
+from effectlog.store.commands import Subscription
+from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, RunOutline, WorkerRow
+from effectlog.store.rows import (
+    FIRST_PLACE,
+    EffectRow,
+    LimitRow,
+    MarkRow,
+    Place,
+    ScheduleRow,
+    StoredDoubt,
+    StoredRun,
+    StoredSummary,
+)
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.row_mapping import limit_from, schedule_from
 from effectlog.store.sql.statements import Fetch, count_runs, find_runs
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
-
-    from effectlog.store.commands import Subscription
-    from effectlog.store.protocol import RunOutline
-    from effectlog.store.rows import (
-        EffectRow,
-        LimitRow,
-        MarkRow,
-        Place,
-        ScheduleRow,
-        StoredDoubt,
-        StoredRun,
-        StoredSummary,
-    )
-    from effectlog.store.working_set import KeyRow
+from effectlog.store.working_set import KeyRow
 
 T = TypeVar("T")
 R = TypeVar("R", "StoredRun", "StoredSummary")

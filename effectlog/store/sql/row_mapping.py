@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, wraps
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -32,12 +33,7 @@ from effectlog.store.rows import (
     WaitRow,
 )
 from effectlog.store.rules.approvals import check_mark
-from effectlog.store.working_set import KeyRow
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-
-    from effectlog.store.working_set import IdempotencyKey, MarkId
+from effectlog.store.working_set import IdempotencyKey, KeyRow, MarkId
 
 T = TypeVar("T")
 

@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import cache
 from importlib import resources
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from effectlog.errors import StoreRefused
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-
-    from effectlog.store.protocol import RunFilter
+from effectlog.store.protocol import RunFilter
 
 Fetch = Callable[..., Awaitable[list[Any]]]
 """``fetch(statement, *args, **named)`` runs a statement, given by name or as SQL, and returns all its rows.

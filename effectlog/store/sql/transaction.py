@@ -8,29 +8,23 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
 from effectlog._base.model import RunState
 from effectlog.errors import ConfigurationError, StoreError
 from effectlog.store import commands as c
-from effectlog.store.rows import RunEnd
+from effectlog.store.rows import EffectRow, NewRun, RunEnd, StoredRun
 from effectlog.store.rules import approvals, claims, kept_keys, key_turns
 from effectlog.store.rules import rate_limits as limits
 from effectlog.store.rules import runs as run_rules
 from effectlog.store.rules.execute import execute, needs
 from effectlog.store.sql import row_mapping
-from effectlog.store.sql.row_mapping import limit_from, schedule_from
-from effectlog.store.working_set import KeyRow, mark_id
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-
-    from effectlog.store.rows import EffectRow, NewRun, StoredRun
-    from effectlog.store.sql.row_mapping import Columns
-    from effectlog.store.working_set import IdempotencyKey, RowsNeeded, WorkingSet
+from effectlog.store.sql.row_mapping import Columns, limit_from, schedule_from
+from effectlog.store.working_set import IdempotencyKey, KeyRow, RowsNeeded, WorkingSet, mark_id
 
 _OF_KEYS: Mapping[type, str] = {
     key_turns.FindFree: "claimable_keyed",

@@ -9,16 +9,14 @@ import os
 import re
 import sqlite3
 import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from effectlog.errors import ConfigurationError, StoreRefused
 from effectlog.store.sql.statements import in_use, is_early, missing_migrations, statements
 from effectlog.store.sqlite.file_guard import HAS_OFD_LOCKS, FileGuard, guard_of
 from effectlog.store.sqlite.liveness import has_live_owner
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
 
 T = TypeVar("T")
 

@@ -12,13 +12,14 @@ import contextlib
 import os
 import sqlite3
 import time
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from effectlog._base.internals.callers import waiting_line
 from effectlog._base.user_warnings import warn
 from effectlog._base.validation import seconds
-from effectlog.clock import Clock, SystemClock, TellsOfMoves
+from effectlog.clock import Clock, Duration, SystemClock, TellsOfMoves
 from effectlog.errors import ConfigurationError, StoreClosed, StoreError, StoreRefused
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import (
@@ -27,9 +28,13 @@ from effectlog.store.caller_transactions import (
     refuse_awaited,
     without_waiting,
 )
-from effectlog.store.probe import DryRunStore
+from effectlog.store.commands import Command, Outcome
+from effectlog.store.probe import DryRunStore, DryRunTarget
+from effectlog.store.protocol import Apply, Liveness
+from effectlog.store.rows import RunEnd, RunRow
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.reads import SqlReads, health_counts, load_whole
+from effectlog.store.sql.statements import Fetch
 from effectlog.store.sql.transaction import check_commands
 from effectlog.store.sqlite import database_file
 from effectlog.store.sqlite import transaction as transactions
@@ -38,16 +43,6 @@ from effectlog.store.sqlite.database_file import when_unlocked
 from effectlog.store.sqlite.file_guard import FileGuard, real_path
 from effectlog.store.sqlite.liveness import NoLiveness, liveness_beside, share_folder
 from effectlog.store.sqlite.transaction import SQL, Batch, RunningRuns, apply_batch, fetch_rows, read_on
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator, Sequence
-
-    from effectlog.clock import Duration
-    from effectlog.store.commands import Command, Outcome
-    from effectlog.store.probe import DryRunTarget
-    from effectlog.store.protocol import Apply, Liveness
-    from effectlog.store.rows import RunEnd, RunRow
-    from effectlog.store.sql.statements import Fetch
 
 T = TypeVar("T")
 

@@ -10,36 +10,32 @@ import contextlib
 import json
 import re
 import sqlite3
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from effectlog._base.model import RunState
-from effectlog.clock import WALL_CLOCK
+from effectlog.clock import WALL_CLOCK, Clock
 from effectlog.errors import ConfigurationError, StoreError, StoreTrouble
+from effectlog.store import commands as c
 from effectlog.store.caller_transactions import (
     is_stale,
     no_transaction,
     transaction_control_error,
     without_waiting,
 )
+from effectlog.store.rows import EffectRow, RunRow, StoredRun
 from effectlog.store.rules import claims
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.row_mapping import COLUMNS, Columns
 from effectlog.store.sql.statements import statements
 from effectlog.store.sql.transaction import SqlBatch
 from effectlog.store.sqlite.connection import UNSTORABLE, translated
+from effectlog.store.sqlite.file_guard import FileGuard
 from effectlog.store.working_set import RowsNeeded, WorkingSet
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-
-    from effectlog.clock import Clock
-    from effectlog.store import commands as c
-    from effectlog.store.rows import EffectRow, RunRow, StoredRun
-    from effectlog.store.sqlite.file_guard import FileGuard
 
 T = TypeVar("T")
 

@@ -11,19 +11,13 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+from collections.abc import Awaitable, Callable, Container
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from effectlog._compat.earlier_paths import keep_as_attributes
+from effectlog.store.protocol import Store
 from effectlog.testing.conformance import claims, effects, features, reads, runs, waits
-from effectlog.testing.conformance.bench import SOON, Bench
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Container
-
-    from effectlog.store.protocol import Store
-    from effectlog.testing.conformance.bench import Guarantee
-
+from effectlog.testing.conformance.bench import SOON, Bench, Guarantee
 
 __all__ = ["GUARANTEES", "Failure", "Report", "StoreNotConformant", "check_store"]
 

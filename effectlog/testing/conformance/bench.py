@@ -4,18 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import uuid
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from effectlog._base.model import AttemptOutcome, Policy, RunState
 from effectlog.store import commands as c
-from effectlog.store.rows import NewRun, RequestClock
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog.store.protocol import Store
-    from effectlog.store.rows import EffectRow, RunRow, StoredRun
+from effectlog.store.protocol import Store
+from effectlog.store.rows import EffectRow, NewRun, RequestClock, RunRow, StoredRun
 
 T = TypeVar("T")
 _Check: TypeAlias = "Callable[[Bench], Awaitable[None]]"

@@ -4,19 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
 from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.errors import StoreError
 from effectlog.store import commands as c
-from effectlog.testing.conformance.bench import LEASE, Topic, accepted, equal, expect
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from effectlog.store.protocol import Store
-    from effectlog.testing.conformance.bench import Bench
-
+from effectlog.store.protocol import Store
+from effectlog.testing.conformance.bench import LEASE, Bench, Topic, accepted, equal, expect
 
 CLAIMS = Topic("claims")
 """Checks which runs a claim takes, and in which order."""

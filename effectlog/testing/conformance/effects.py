@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
 from effectlog._base.model import UNFIT_ANSWER, AttemptOutcome, EffectState, ErrorInfo, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import RequestClock
-from effectlog.testing.conformance.bench import Topic, accepted, equal, expect
-
-if TYPE_CHECKING:
-    from effectlog.testing.conformance.bench import Bench
-
+from effectlog.testing.conformance.bench import Bench, Topic, accepted, equal, expect
 
 _COMPLETED, _NOT_APPLIED = c.RequestOutcome.COMPLETED, c.RequestOutcome.NOT_APPLIED
 _FINAL, _UNKNOWN = c.RequestOutcome.FINAL, c.RequestOutcome.UNKNOWN

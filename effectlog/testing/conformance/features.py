@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -11,10 +11,11 @@ from effectlog._base.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.optional_reads import can_pause
 from effectlog.store.protocol import ListsQuestions
-from effectlog.store.rows import Question
+from effectlog.store.rows import MarkRow, Question, ScheduleRow
 from effectlog.store.rules.approvals import id_of, verdict_of
 from effectlog.store.rules.undo import child_key, undoable_of
 from effectlog.testing.conformance.bench import (
+    Bench,
     GuaranteeBroken,
     Topic,
     accepted,
@@ -22,11 +23,6 @@ from effectlog.testing.conformance.bench import (
     expect,
     expect_refused,
 )
-
-if TYPE_CHECKING:
-    from effectlog.store.rows import MarkRow, ScheduleRow
-    from effectlog.testing.conformance.bench import Bench
-
 
 APPROVALS = Topic("approvals")
 """Checks that a request needs its approval, and that an approval covers no other operation."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -13,10 +13,7 @@ from effectlog._base.model import AttemptOutcome, ErrorInfo, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import Due, ListsDoubts, ListsNames, ListsOutcomes, ListsWholeRuns, RunFilter
 from effectlog.store.rows import RunEnd, StoredSummary, UnsettledEffect
-from effectlog.testing.conformance.bench import Topic, accepted, equal, expect
-
-if TYPE_CHECKING:
-    from effectlog.testing.conformance.bench import Bench
+from effectlog.testing.conformance.bench import Bench, Topic, accepted, equal, expect
 
 READS = Topic("reads")
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -11,11 +11,7 @@ from effectlog.errors import StoreError
 from effectlog.store import commands as c
 from effectlog.store.optional_reads import key_keeper
 from effectlog.store.rules.kept_keys import SHARED
-from effectlog.testing.conformance.bench import ENDED, Topic, accepted, equal, expect, expect_refused
-
-if TYPE_CHECKING:
-    from effectlog.testing.conformance.bench import Bench
-
+from effectlog.testing.conformance.bench import ENDED, Bench, Topic, accepted, equal, expect, expect_refused
 
 RUNS = Topic("runs")
 """Checks a run's life cycle, from its creation to its end."""

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from effectlog._base.model import UNFIT_SIGNAL, AttemptOutcome, ErrorInfo, MarkKind, Policy, RunState
 from effectlog.store import commands as c
+from effectlog.store.rows import MarkRow
 from effectlog.store.rules.holds_and_waits import name_of_signal
-from effectlog.testing.conformance.bench import Topic, accepted, equal
-
-if TYPE_CHECKING:
-    from effectlog.store.rows import MarkRow
-    from effectlog.testing.conformance.bench import Bench
+from effectlog.testing.conformance.bench import Bench, Topic, accepted, equal
 
 WAITS = Topic("waits")
 

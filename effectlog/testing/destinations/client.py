@@ -14,10 +14,12 @@ import subprocess
 import sys
 from contextlib import ExitStack
 from http.client import HTTPConnection
-from typing import TYPE_CHECKING, Any, Final, Self
+from pathlib import Path
+from typing import Any, Final, Self
 from urllib.parse import urlencode, urlsplit
 
-from effectlog.clock import in_seconds
+from effectlog._base.contract import Destination
+from effectlog.clock import Duration, in_seconds
 from effectlog.errors import ConfigurationError
 from effectlog.testing.destinations.server import (
     KEY_HEADER,
@@ -27,12 +29,6 @@ from effectlog.testing.destinations.server import (
     Fault,
     RequestSeen,
 )
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from effectlog._base.contract import Destination
-    from effectlog.clock import Duration
 
 _FIRST_ERROR: Final = 400
 _TIMED_OUT: Final = 408

@@ -9,6 +9,7 @@ import sqlite3
 import sys
 import threading
 import time
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
 from datetime import date, timedelta
@@ -18,14 +19,8 @@ from urllib.parse import parse_qsl, urlsplit
 
 from effectlog._base.contract import Destination, Verdict
 from effectlog._base.http_server import PromptServer
-from effectlog.clock import as_timedelta, in_seconds
+from effectlog.clock import Duration, as_timedelta, in_seconds
 from effectlog.destinations.responses import by_code, read_answer
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from effectlog.clock import Duration
-
 
 # --- Kinds of destination -----------------------------------------------------------------------------------
 # A ``Behaviour`` describes how the server really acts, and its ``contract`` holds the server's promises. Two

@@ -9,8 +9,10 @@ import subprocess
 import sys
 import types
 import warnings
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.hidden_keys import is_hidden
@@ -18,10 +20,6 @@ from support.on_each_store import asked, log, reached, store
 
 from effectlog import EffectLog, RunFailed
 from effectlog._core.decorators.registry import _tasks
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 __all__ = ["log", "store"]
 

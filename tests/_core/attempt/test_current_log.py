@@ -5,7 +5,8 @@ from __future__ import annotations
 
 import asyncio
 import warnings
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -22,9 +23,6 @@ from effectlog import (
     effect,
 )
 from effectlog.testing import crash_matrix
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 ONCE = Retry(max_attempts=1)
 seen: list[EffectLog] = []

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 import pytest
 
 from effectlog import EffectLog, Retry, current_attempt, durable_task, effect
 from effectlog._core.context import derived_key, hooks
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 SEEN: list[object] = []
 

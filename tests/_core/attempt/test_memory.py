@@ -10,9 +10,11 @@ import asyncio
 import contextlib
 import gc
 import sqlite3
+from collections.abc import AsyncIterator, Callable
 from contextvars import Context, copy_context
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -23,6 +25,7 @@ from effectlog import (
     Retry,
     Run,
     Unknown,
+    Worker,
     blocking,
     current_log,
     durable_task,
@@ -31,12 +34,6 @@ from effectlog import (
     sleep,
 )
 from effectlog._core.attempt.attempt import Attempt
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
-    from pathlib import Path
-
-    from effectlog import Worker
 
 FAR = 3600
 

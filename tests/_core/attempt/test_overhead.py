@@ -6,18 +6,16 @@ import asyncio
 import contextlib
 import sys
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from types import FrameType
+from typing import Any
+
+import pytest
 
 from effectlog import EffectLog, Retry, current_attempt, durable_task, effect
 from effectlog._core.attempt import journal
 from effectlog._core.context import attempt_or_none
 from effectlog.store.working_set import WorkingSet
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from types import FrameType
-
-    import pytest
 
 
 @contextlib.contextmanager

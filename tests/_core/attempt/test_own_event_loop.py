@@ -4,18 +4,13 @@ which the next attempt sends again."""
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 import anyio
 import pytest
 from asgiref.sync import async_to_sync
 
-from effectlog import Retry, current_attempt, durable_task, effect
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog import EffectLog
+from effectlog import EffectLog, Retry, current_attempt, durable_task, effect
 
 sent: list[str] = []
 returned: list[str] = []

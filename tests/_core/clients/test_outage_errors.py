@@ -11,7 +11,7 @@ import struct
 import threading
 import urllib.error
 import urllib.request
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator
 
 import aiohttp
 import boto3
@@ -23,9 +23,6 @@ import stripe
 import urllib3
 
 from effectlog._core.clients.read_errors import is_down
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
 
 NO_ANSWER = dict.fromkeys(("refuses", "hangs", "resets", "closes"), True)
 HTTP = NO_ANSWER | {"breaks off": True, "500": True, "503": True, "400": False, "429": False}

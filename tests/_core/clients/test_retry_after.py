@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import httpx
 import pytest
@@ -16,10 +18,6 @@ from support import peers
 from effectlog import Applied, EffectLog, Retry, RunFailed, RunState, durable_task, effect
 from effectlog._base.model import AttemptOutcome
 from effectlog._core.clients.read_errors import retry_delay_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 stripe = pytest.importorskip("stripe")
 aiohttp = pytest.importorskip("aiohttp")

@@ -12,7 +12,8 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import httpx
 import httpx2
@@ -28,9 +29,6 @@ from effectlog.clients import httpx2 as for_httpx2
 from effectlog.clients.requests import carry_key
 from effectlog.clients.stripe import request_options
 from effectlog.destinations import STRIPE
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 KEY = "Idempotency-Key"
 

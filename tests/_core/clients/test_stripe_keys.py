@@ -9,9 +9,11 @@ import signal
 import subprocess
 import sys
 import uuid
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 import stripe
@@ -33,10 +35,6 @@ from effectlog._core.context import Request, place
 from effectlog.clients.stripe import request_options
 from effectlog.destinations import STRIPE, STRIPE_V2
 from effectlog.testing import crash_matrix
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator
-    from pathlib import Path
 
 # The oldest SDK passes its body to httpx in a deprecated way.
 pytestmark = pytest.mark.filterwarnings("ignore:Use 'content=:DeprecationWarning")

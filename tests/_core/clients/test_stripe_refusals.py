@@ -9,9 +9,11 @@ import subprocess
 import sys
 import threading
 import uuid
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import httpx
 import pytest
@@ -26,10 +28,6 @@ from effectlog.clients.failures import NOT_SENT_STRIPE
 from effectlog.clients.httpx import EffectKeyTransport
 from effectlog.clients.stripe import request_options
 from effectlog.destinations import STRIPE, STRIPE_V2
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from pathlib import Path
 
 __all__ = ["log"]
 # The oldest SDK passes its body to httpx in a deprecated way.

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
-from effectlog import Applied, Retry, durable_task, effect
+from effectlog import Applied, EffectLog, Retry, durable_task, effect
 from effectlog._core.keys import shown
-
-if TYPE_CHECKING:
-    from effectlog import EffectLog
 
 sent: list[Any] = []
 

@@ -8,15 +8,13 @@ import pickle
 import sys
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
 from effectlog import ConfigurationError, EffectLog, durable_task, effect
 from effectlog._core.decorators.registry import registered
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 @dataclass

@@ -5,14 +5,12 @@ from __future__ import annotations
 
 import functools
 import inspect
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
 from effectlog import ConfigurationError, EffectLog, Retry, durable_task, effect
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 @durable_task

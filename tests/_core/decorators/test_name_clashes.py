@@ -8,9 +8,10 @@ import importlib
 import os
 import subprocess
 import sys
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from support.terminal import Terminal
@@ -27,9 +28,6 @@ from effectlog import (
     effect,
 )
 from effectlog._core.decorators.registry import _effects, registered
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
 
 MODULE = """
 from effectlog import durable_task, effect

@@ -7,7 +7,9 @@ import asyncio
 import dataclasses
 import re
 import sqlite3
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.executing import executed
@@ -33,10 +35,6 @@ from effectlog._base.model import UNREADABLE_HERE
 from effectlog._core.decorators.registry import _tasks
 from effectlog._core.effects import replay
 from effectlog._core.worker import outcome
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 log = own_log
 

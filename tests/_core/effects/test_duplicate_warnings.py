@@ -7,8 +7,9 @@ import contextlib
 import functools
 import linecache
 import warnings
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import anyio
 import backoff
@@ -16,13 +17,17 @@ import pytest
 import stamina
 import tenacity
 
-from effectlog import EffectLogWarning, Retry, RunHeld, Unknown, current_attempt, durable_task, effect
+from effectlog import (
+    EffectLog,
+    EffectLogWarning,
+    Retry,
+    RunHeld,
+    Unknown,
+    current_attempt,
+    durable_task,
+    effect,
+)
 from effectlog.destinations import SMTP, STRIPE
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-
-    from effectlog import EffectLog
 
 ONCE = Retry(max_attempts=1)
 sent: list[str] = []

@@ -7,7 +7,9 @@ import contextlib
 import sqlite3
 import threading
 import warnings
-from typing import TYPE_CHECKING, Any
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
 
 import anyio
 import pytest
@@ -26,15 +28,10 @@ from effectlog import (
     sleep,
 )
 from effectlog._core.effects import recorded
+from effectlog.store.commands import Command
 from effectlog.store.sqlite import file_guard
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing import crash_matrix
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-    from pathlib import Path
-
-    from effectlog.store.commands import Command
 
 ONCE = Retry(max_attempts=1)
 sent: list[str] = []

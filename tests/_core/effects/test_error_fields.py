@@ -8,7 +8,8 @@ import logging
 import pickle
 import smtplib
 import threading
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.final_errors import caught_twice
@@ -27,9 +28,6 @@ from effectlog import (
 )
 from effectlog._core.effects.after_error import without_advice
 from effectlog.codec import JsonCodec
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 class Declined(Exception):

@@ -3,7 +3,8 @@ begins there."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pydantic
 import pytest
@@ -11,9 +12,6 @@ import pytest
 from effectlog import EffectLog, EncodingError, Retry, RunFailed, durable_task, effect
 from effectlog.codec import JsonCodec
 from effectlog.errors import KeyTemplateError
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 class Unstorable:

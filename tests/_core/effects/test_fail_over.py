@@ -9,10 +9,11 @@ import time
 import uuid
 import warnings
 import weakref
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from support.on_each_store import asked, log, reached, store
@@ -33,9 +34,6 @@ from effectlog import (
     signal,
 )
 from effectlog._core.context import attempt_or_none
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
 
 __all__ = ["log", "providers", "store"]
 

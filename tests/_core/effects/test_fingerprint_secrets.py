@@ -9,7 +9,8 @@ import asyncio
 import json
 import sqlite3
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -26,9 +27,6 @@ from effectlog import (
 )
 from effectlog._core.keys import OtherSecretError, Seals
 from effectlog.codec import fingerprint
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 PIN = "4071"
 PINS = [f"{n:04d}" for n in range(10_000)]

@@ -7,13 +7,9 @@ import asyncio
 import inspect
 import time
 import warnings
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 from effectlog import EffectLog, EffectLogWarning, Retry, durable_task, effect
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
 
 SECONDS = 0.15
 RUNS = 4

@@ -11,7 +11,8 @@ import json
 import logging
 import re
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -33,9 +34,6 @@ from effectlog import (
 )
 from effectlog.cli.main import command_line
 from effectlog.codec import JsonCodec, convert, register
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*its result could not be stored:effectlog.EffectLogWarning")
 AGAIN = Retry(delay=0.0)

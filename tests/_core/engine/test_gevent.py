@@ -7,15 +7,12 @@ import socketserver
 import subprocess
 import sys
 import threading
+from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING
 
 import pytest
 
 from effectlog import ConfigurationError, EffectLog
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 # What they patch, the tests of this process need; gevent is tried in a process of its own.
 PATCHERS = {

@@ -7,15 +7,13 @@ import itertools
 import sys
 import threading
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any
+from types import FrameType
+from typing import Any
 
 import pytest
 
 from effectlog._core.runs.callers_thread import BlockedCaller
 from effectlog._core.sync import Portal
-
-if TYPE_CHECKING:
-    from types import FrameType
 
 
 def is_interrupted_before_the_wait(portal: Portal, line: int, *, begun_first: bool) -> bool:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import signal
 import time
+from pathlib import Path
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from support.postgres_server import Server
@@ -14,9 +15,6 @@ from support.postgres_server import Server
 from effectlog import EffectLog, RunCancelled, StoreError, durable_task
 from effectlog._core.engine import run_ends
 from effectlog._core.worker import claim_loop, maintenance
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 HOUR = 3600.0
 

@@ -7,14 +7,12 @@ import pydoc
 import subprocess
 import sys
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
 from effectlog import EffectLog, StoreClosed, durable_task, effect
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 @durable_task

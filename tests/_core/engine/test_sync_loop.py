@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 
 from effectlog import ConfigurationError, EffectLog, Retry, RunFailed, durable_task
 from effectlog.log import PreparedCall
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 _NO_RETRY = Retry(max_attempts=1)
 

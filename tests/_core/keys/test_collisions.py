@@ -6,10 +6,11 @@ import enum
 import pickle
 import threading
 from collections import OrderedDict, defaultdict
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 import pydantic
@@ -19,9 +20,6 @@ from codec_samples import Address, Colour, Event, Item, Level, Size
 from effectlog import ConfigurationError, KeyTemplateError, NotInAttempt
 from effectlog._base.error_info import describe
 from effectlog._core.keys import Binder, KeyTemplate
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 
 class Mixed(str, enum.Enum):  # noqa: UP042 - the older kind is the case

@@ -7,9 +7,9 @@ import asyncio
 import threading
 import time
 from collections import Counter
-from typing import TYPE_CHECKING
 
 import pytest
+from support.worker_processes import Field
 from worker_app import poison, quick, slow
 
 from effectlog import (
@@ -24,9 +24,6 @@ from effectlog import (
     effect,
 )
 from effectlog.store.protocol import RunFilter
-
-if TYPE_CHECKING:
-    from support.worker_processes import Field
 
 
 @effect(key="wait")

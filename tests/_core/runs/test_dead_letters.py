@@ -3,19 +3,15 @@ too."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import AsyncIterator
+from pathlib import Path
 
 import pytest
 
 from effectlog import EffectLog, Retry, RunFailed, durable_task
 from effectlog._core.runs.records import folded
+from effectlog._core.runs.run import Run
 from effectlog.store.protocol import RunFilter, SumsUpRuns
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-    from pathlib import Path
-
-    from effectlog._core.runs.run import Run
 
 
 class GatewayError(Exception):

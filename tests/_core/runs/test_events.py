@@ -6,9 +6,10 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
+from support.worker_processes import Field
 
 from effectlog import (
     ConfigurationError,
@@ -19,9 +20,6 @@ from effectlog import (
     durable_task,
 )
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from support.worker_processes import Field
 
 
 @durable_task(name="invoice", on="scheduler.order.placed")

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from datetime import UTC, date, datetime, timedelta
-from typing import TYPE_CHECKING
 from zoneinfo import ZoneInfo
 
 import pytest
 from worker_app import quick
 
-if TYPE_CHECKING:
-    from effectlog import EffectLog, Run
+from effectlog import EffectLog, Run
 
 PARIS = ZoneInfo("Europe/Paris")
 

@@ -5,16 +5,12 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from contextlib import closing
-from typing import TYPE_CHECKING
 
 import pytest
-from support.worker_processes import completed
+from support.worker_processes import Field, completed
 from worker_app import quick, slow, two
 
 from effectlog import EffectLog, IdempotencyConflict, RunState, durable_task
-
-if TYPE_CHECKING:
-    from support.worker_processes import Field
 
 
 async def test_fifty_callers_in_one_process_get_one_run(field: Field, log: EffectLog) -> None:

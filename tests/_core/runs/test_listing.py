@@ -8,7 +8,9 @@ import dataclasses
 import json
 import pickle
 import pprint
-from typing import TYPE_CHECKING, Any
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.dict_store import DictStore
@@ -27,10 +29,6 @@ from effectlog import (
 from effectlog._core.runs import find
 from effectlog._core.runs.records import jsonable
 from effectlog.cli.json_output import dumps
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-    from pathlib import Path
 
 TEXT = "x" * 5_000
 VALUES = set(RunRecord.__slots__)

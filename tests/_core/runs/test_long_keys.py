@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from support.terminal import Terminal
 
-from effectlog import ConfigurationError, EffectLogError, IdempotencyConflict, durable_task, effect
+from effectlog import ConfigurationError, EffectLog, EffectLogError, IdempotencyConflict, durable_task, effect
 from effectlog._base.printable import shown
-
-if TYPE_CHECKING:
-    from effectlog import EffectLog
 
 LONG = "order/" * 80
 """As long as a key may be, nearly."""

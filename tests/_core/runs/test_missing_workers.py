@@ -6,19 +6,14 @@ import asyncio
 import inspect
 import time
 import warnings
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 
-from effectlog import EffectLog, EffectLogWarning, durable_task
+from effectlog import EffectLog, EffectLogWarning, Run, durable_task
 from effectlog._core.runs import run as unserved
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from effectlog import Run
-    from effectlog.store.rows import StoredSummary
+from effectlog.store.rows import StoredSummary
 
 AFTER = 0.1
 

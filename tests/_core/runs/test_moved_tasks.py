@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import warnings
+from collections.abc import Iterator
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.on_each_store import log, store
@@ -16,10 +18,6 @@ from effectlog._core.decorators.registry import _tasks
 from effectlog._core.runs import moved_tasks
 from effectlog.errors import StoreError
 from effectlog.store.sqlite import SqliteStore
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 __all__ = ["log", "store"]
 

@@ -8,8 +8,10 @@ import os
 import subprocess
 import sys
 import warnings
+from collections.abc import AsyncIterator
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import httpx
 import pytest
@@ -18,10 +20,6 @@ from effectlog import EffectLog, EffectLogWarning, Retry, Run, RunFailed, durabl
 from effectlog._core.features.children.tree import aftermath
 from effectlog._tools.doctor.examination import examine
 from effectlog.ui import asgi
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-    from pathlib import Path
 
 at_hand = {"address": False}
 

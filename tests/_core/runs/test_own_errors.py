@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import errno
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
-from effectlog import Retry, RunFailed, durable_task, effect
+from effectlog import EffectLog, Retry, RunFailed, durable_task, effect
 from effectlog._core.runs.run import as_own_error, failed_runs, is_caused_by
-
-if TYPE_CHECKING:
-    from effectlog import EffectLog
 
 ONCE = Retry(max_attempts=1)
 raising: list[Exception] = []

@@ -10,8 +10,10 @@ import subprocess
 import sys
 import threading
 import warnings
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -30,10 +32,6 @@ from effectlog import (
 )
 from effectlog._base.user_warnings import FirstTime
 from effectlog._core.decorators import task as declaring
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 SENT: list[object] = []
 QUICK = Retry(delay=0)

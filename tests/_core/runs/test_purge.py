@@ -6,12 +6,13 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import time
+from collections.abc import Callable
 from contextlib import closing, suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
-from support.worker_processes import completed
+from support.worker_processes import Field, completed
 from worker_app import quick, two
 
 from effectlog import (
@@ -24,12 +25,6 @@ from effectlog import (
     durable_task,
     effect,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from support.worker_processes import Field
 
 
 @effect(key="held", in_doubt="hold")

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import signal
-from typing import TYPE_CHECKING
 
+from support.worker_processes import Field
 from worker_app import quick
 
-if TYPE_CHECKING:
-    from support.worker_processes import Field
-
-    from effectlog import EffectLog
+from effectlog import EffectLog
 
 
 async def _asked_again(field: Field, log: EffectLog, key: str | None) -> tuple[bool, int]:

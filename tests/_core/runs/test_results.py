@@ -6,24 +6,20 @@ import asyncio
 import pickle
 import threading
 import traceback
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from support.failing_store import FailingStore
 
 from effectlog import EffectLog, Retry, RunCancelled, RunFailed, RunNotFound, StoreError, durable_task
 from effectlog._core.engine import run_ends
+from effectlog._core.engine.run_ends import Waiters
 from effectlog.store.postgres.store import PostgresStore
+from effectlog.store.protocol import Store
+from effectlog.store.rows import RunEnd
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Sequence
-    from pathlib import Path
-
-    from effectlog._core.engine.run_ends import Waiters
-    from effectlog.store.protocol import Store
-    from effectlog.store.rows import RunEnd
 
 
 class Gate:

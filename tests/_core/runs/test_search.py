@@ -6,8 +6,10 @@ from __future__ import annotations
 import inspect
 import json
 import pickle
+from collections.abc import AsyncIterator, Awaitable, Callable
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
@@ -25,10 +27,6 @@ from effectlog import (
     current_attempt,
     durable_task,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
-    from pathlib import Path
 
 
 class DeclinedError(Exception):

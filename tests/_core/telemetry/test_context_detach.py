@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -13,8 +14,6 @@ from opentelemetry import trace
 from effectlog import EffectLog, Retry, durable_task, effect
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator
-
     from support.telemetry_seen import Seen
 
 here: dict[str, Any] = {}

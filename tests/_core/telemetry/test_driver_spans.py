@@ -6,13 +6,13 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
+import pytest
 from opentelemetry import context
 
 from effectlog import EffectLog, durable_task, effect
 from effectlog.store.sqlite import store as sqlite
 
 if TYPE_CHECKING:
-    import pytest
     from support.telemetry_seen import Seen
 
 

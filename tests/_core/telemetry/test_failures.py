@@ -9,25 +9,27 @@ import logging
 import logging.config
 import sqlite3
 import time
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
-from opentelemetry.sdk.trace import SpanProcessor, TracerProvider
+from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor, SpanExporter, SpanExportResult
-from opentelemetry.trace import INVALID_SPAN_CONTEXT, NonRecordingSpan, NoOpTracer, NoOpTracerProvider
+from opentelemetry.trace import (
+    INVALID_SPAN_CONTEXT,
+    NonRecordingSpan,
+    NoOpTracer,
+    NoOpTracerProvider,
+    Span,
+    Tracer,
+)
+from opentelemetry.trace import TracerProvider as ApiTracerProvider
 
 from effectlog import EffectLog, EffectLogWarning, Retry, durable_task, effect, telemetry
 from effectlog._base.user_warnings import FirstTime
 from effectlog._core.telemetry import settings
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from opentelemetry.sdk.trace import ReadableSpan
-    from opentelemetry.trace import Span, Tracer
-    from opentelemetry.trace import TracerProvider as ApiTracerProvider
 
 here: dict[str, Any] = {}
 

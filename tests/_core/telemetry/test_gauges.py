@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from contextlib import closing
-from datetime import datetime  # noqa: TC003 - the tick is read by its type
-from typing import TYPE_CHECKING
+from datetime import datetime
+from pathlib import Path
 
 import pytest
 from support.dict_store import DictStore
@@ -14,12 +14,7 @@ from support.on_each_store import store  # noqa: F401 - a fixture, instead of th
 
 from effectlog import Applied, EffectLog, Retry, RunFailed, RunHeld, durable_task, effect
 from effectlog._core.telemetry.open_stores import watched
-from effectlog.store.protocol import TellsBacklog
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from effectlog.store.protocol import Backlog
+from effectlog.store.protocol import Backlog, TellsBacklog
 
 
 @effect(key="mail:{order}", in_doubt="hold")

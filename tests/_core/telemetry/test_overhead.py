@@ -6,15 +6,13 @@ from __future__ import annotations
 import asyncio
 import time
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+import pytest
 from opentelemetry import trace
 
 from effectlog import EffectLog, durable_task, effect
 from effectlog._core import telemetry
-
-if TYPE_CHECKING:
-    import pytest
 
 N = 20_000
 

@@ -6,6 +6,8 @@ import asyncio
 import re
 import sys
 import time
+from collections.abc import Iterator
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -22,9 +24,6 @@ from effectlog._core.telemetry import meters, open_stores, prometheus
 from effectlog._core.telemetry.meters import COUNTERS, GAUGES, HISTOGRAMS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
-
     from support.telemetry_seen import Seen
 
 LABELS = {"task", "effect", "destination", "limit", "state", "kind", "outcome", "reason"}

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
-from support.telemetry_seen import attributes, events
+from support.telemetry_seen import Seen, attributes, events
 
 from effectlog import EffectLog, Retry, durable_task, effect, sleep, telemetry
 from effectlog._base.model import AttemptOutcome, RunState
 from effectlog._core.telemetry import spans
 from effectlog.store.rows import AttemptRow, RunRow, StoredRun
-
-if TYPE_CHECKING:
-    from support.telemetry_seen import Seen
 
 MANY = 150
 

@@ -4,7 +4,7 @@ letters."""
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from support.telemetry_seen import Seen, attributes, events
@@ -14,6 +14,7 @@ from effectlog import (
     Applied,
     EffectLog,
     Retry,
+    Run,
     RunFailed,
     RunHeld,
     durable_task,
@@ -21,9 +22,6 @@ from effectlog import (
     operation_id,
     sleep,
 )
-
-if TYPE_CHECKING:
-    from effectlog import Run
 
 here: dict[str, Any] = {}
 

@@ -9,7 +9,8 @@ import os
 import runpy
 import subprocess
 import sys
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import killed_worker
 import pytest
@@ -19,9 +20,6 @@ from support.telemetry_seen import Seen, attributes, events
 
 from effectlog import EffectLog, telemetry
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 EXAMPLE = ROOT / "examples" / "tracing"
 

@@ -8,17 +8,12 @@ import ctypes
 import logging
 import time
 import warnings
-from typing import TYPE_CHECKING
 
 import pytest
+from support.worker_processes import Field
 from worker_app import blocking
 
-from effectlog import EffectLog, EffectLogWarning, durable_task, effect
-
-if TYPE_CHECKING:
-    from support.worker_processes import Field
-
-    from effectlog import RunRecord
+from effectlog import EffectLog, EffectLogWarning, RunRecord, durable_task, effect
 
 LEASE = 0.6
 KEPT = 1.25

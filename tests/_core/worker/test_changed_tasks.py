@@ -5,8 +5,10 @@ from __future__ import annotations
 
 import asyncio
 import enum
+from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.hidden_keys import is_hidden
@@ -18,10 +20,6 @@ from effectlog._tools.operator.run_notes import notes_about
 from effectlog.codec import register
 from effectlog.store import commands as c
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from pathlib import Path
 
 
 def forget(name: str) -> None:

@@ -5,15 +5,12 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from typing import TYPE_CHECKING
 
 import pytest
+from support.worker_processes import Field
 from worker_app import limited, quick
 
 from effectlog import EffectLog, durable_task
-
-if TYPE_CHECKING:
-    from support.worker_processes import Field
 
 
 class Gauge:

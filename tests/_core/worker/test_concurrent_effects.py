@@ -5,17 +5,12 @@ from __future__ import annotations
 
 import asyncio
 import random
-from typing import TYPE_CHECKING
 
 import pytest
+from support.worker_processes import Field
 from worker_app import note
 
-from effectlog import EffectLog, EffectState, Retry, durable_task, effect, operation_id
-
-if TYPE_CHECKING:
-    from support.worker_processes import Field
-
-    from effectlog import Run
+from effectlog import EffectLog, EffectState, Retry, Run, durable_task, effect, operation_id
 
 AGAIN = Retry(max_attempts=30, delay=0.0, jitter=0.0)
 

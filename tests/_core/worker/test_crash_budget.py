@@ -6,22 +6,17 @@ Or one that gets nowhere is executed for ever.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
 import pytest
 from support.on_each_store import reached
+from support.worker_processes import Field
 from worker_app import crawls, gets_stuck
 
-from effectlog import EffectLog, Retry, RunState, durable_task
+from effectlog import EffectLog, Retry, RunRecord, RunState, durable_task
 from effectlog._base.model import AttemptOutcome, EffectState, MarkKind, Policy
 from effectlog._core.worker.crash_count import crashes_without_progress
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, RunRow, StoredRun
-
-if TYPE_CHECKING:
-    from support.worker_processes import Field
-
-    from effectlog import RunRecord
 
 PAGES = 18
 KILLS = 6

@@ -6,20 +6,15 @@ from __future__ import annotations
 import asyncio
 import signal
 import time
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from typing import Any
 
 import pytest
+from support.worker_processes import Field, Process
 from worker_app import delivers, pays, pays_and_blocks, pays_on_a_thread
 
-from effectlog import AttemptOutcome, EffectLog, EffectState, RunState
+from effectlog import AttemptOutcome, EffectLog, EffectState, Run, RunState
 from effectlog.testing.destinations import CountingDestination, Fault
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from support.worker_processes import Field, Process
-
-    from effectlog import Run
 
 SOON = 10.0
 """Seconds, on a busy machine: what waits for the answer, or for the end of a lease, takes 30 and more."""

@@ -9,23 +9,18 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
+from support.worker_processes import Field
 from worker_app import idle, idle_on_a_thread, slow
 
-from effectlog import AttemptOutcome, ConfigurationError, EffectLog, RunState, durable_task
+from effectlog import AttemptOutcome, ConfigurationError, EffectLog, Run, RunRecord, RunState, durable_task
 from effectlog._core.worker import shutdown
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
-
-    from support.worker_processes import Field
-
-    from effectlog import Run, RunRecord
 
 DOCKER_WAITS = 10.0
 SOON = 20.0

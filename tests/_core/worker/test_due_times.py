@@ -6,18 +6,14 @@ import asyncio
 import time
 from collections import Counter
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
 
 import pytest
+from support.worker_processes import Field
 from worker_app import bare, limited, note, quick, slow
 
 from effectlog import ConfigurationError, EffectLog, Retry, RunState, durable_task
 from effectlog.store.sqlite import SqliteStore
-
-if TYPE_CHECKING:
-    from support.worker_processes import Field
-
-    from effectlog.testing import MovableClock
+from effectlog.testing import MovableClock
 
 LATEST = 0.25
 """Seconds after its due time at which the body of a run has begun on an idle worker, on a disk that others

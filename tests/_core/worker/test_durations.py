@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -15,9 +15,6 @@ from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing import CountingDestination, MovableClock
 from effectlog.testing.destinations import Behaviour, Fault, send
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 MINUTE = timedelta(minutes=1)
 

@@ -7,7 +7,8 @@ import contextlib
 import logging
 import subprocess
 import sys
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -24,9 +25,6 @@ from effectlog import (
 )
 from effectlog._base.error_info import log_text
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 SECRET = "4111-1111"
 

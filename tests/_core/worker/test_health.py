@@ -8,12 +8,15 @@ import shutil
 import signal
 import socket
 import sqlite3
+import subprocess
 import threading
 import time
 import urllib.error
 import urllib.request
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import health_app
 import pytest
@@ -24,11 +27,6 @@ from support.terminal import Terminal
 from effectlog import ConfigurationError, EffectLog
 from effectlog._core.worker import health_endpoint
 from effectlog._core.worker.health_endpoint import Health, HealthEndpoint
-
-if TYPE_CHECKING:
-    import subprocess
-    from collections.abc import Iterator
-    from pathlib import Path
 
 SOON = 20.0
 

@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
+from collections.abc import AsyncIterator, Callable
 from itertools import cycle
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import order_worker
 import pytest
@@ -18,10 +19,7 @@ from support.forked import prepared
 from support.on_each_store import log, reached, store
 from support.released_builds import THIRD, environment_of
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
-
-    from effectlog import EffectLog, Run
+from effectlog import EffectLog, Run
 
 __all__ = ["log", "store"]
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), pytest.mark.usefixtures("own_schedules")]

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from typing import TYPE_CHECKING
 
 import pytest
+from support.worker_processes import Field
 from worker_app import poison, slow
 
 from effectlog import AttemptOutcome, EffectLog, RunFailed, RunState
-
-if TYPE_CHECKING:
-    from support.worker_processes import Field
 
 
 async def _supervise(field: Field, log: EffectLog, runs: int) -> int:

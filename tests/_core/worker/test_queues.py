@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from collections.abc import AsyncIterator
+from typing import Any
 
 import pytest
 from support.ghost import paused
 
 from effectlog import ConfigurationError, EffectLog, Retry, RunFailed, current_log, durable_task, effect
 from effectlog._core.features.undo.task import PREFIX
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
 
 pytestmark = pytest.mark.usefixtures("own_schedules")
 

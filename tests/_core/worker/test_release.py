@@ -11,8 +11,10 @@ import signal
 import threading
 import time
 import warnings
+from collections.abc import Awaitable, Callable, Iterator
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import anyio
 import pytest
@@ -26,8 +28,10 @@ from effectlog import (
     EffectLog,
     EffectLogWarning,
     Retry,
+    Run,
     RunHeld,
     RunState,
+    Worker,
     current_attempt,
     current_log,
     current_transaction,
@@ -40,12 +44,6 @@ from effectlog._core.worker import execute_attempt, shutdown
 from effectlog.destinations import Verdict
 from effectlog.errors import StoreClosed, StoreError
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-    from pathlib import Path
-
-    from effectlog import Run, Worker
 
 SOON = 10.0
 """Seconds, on a busy machine: what is not ended takes 60, and a lease 30."""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
+from support.worker_processes import Field
 
 from effectlog import (
     ActionRefused,
@@ -18,11 +20,6 @@ from effectlog import (
     durable_task,
     effect,
 )
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from support.worker_processes import Field
 
 QUICK = {"delay": 0.0, "jitter": 0.0}
 

@@ -10,10 +10,9 @@ import subprocess
 import sys
 import threading
 import time
-from typing import TYPE_CHECKING
 
 import pytest
-from support.worker_processes import completed
+from support.worker_processes import Field, completed
 from worker_app import blocking, threaded, two
 
 from effectlog import (
@@ -25,10 +24,6 @@ from effectlog import (
     durable_task,
     effect,
 )
-
-if TYPE_CHECKING:
-    from support.worker_processes import Field
-
 
 SOON = 10.0
 """Seconds, on a busy machine: what waits for the end of a lease, or of the code that blocks, takes 30."""

@@ -8,17 +8,14 @@ import signal
 import socket
 import subprocess
 import sys
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from support.platforms import NO_FORK, Process, not_on_windows, send
 
 from effectlog import EffectLog
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 SERVING = """
 import asyncio, os, signal, sys, time

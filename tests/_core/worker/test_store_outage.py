@@ -6,17 +6,14 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import time
-from typing import TYPE_CHECKING
 
 import pytest
+from support.worker_processes import Field
 from worker_app import quick
 
 from effectlog import AttemptOutcome, EffectLog, RunState, durable_task
 from effectlog._base.model import ErrorInfo
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from support.worker_processes import Field
 
 
 @durable_task(name="naps through it")

@@ -7,20 +7,14 @@ from __future__ import annotations
 import asyncio
 import signal
 import time
-from typing import TYPE_CHECKING
 
 import pytest
-from support.worker_processes import completed
+from support.worker_processes import Field, Process, completed
 from worker_app import TIMEOUT, timed, timed_effect, timed_thread, two
 
-from effectlog import AttemptOutcome, RunFailed, RunState, clock
+from effectlog import AttemptOutcome, EffectLog, RunFailed, RunState, clock
 from effectlog._core.attempt import lease as pauses
 from effectlog._core.attempt.lease import PauseDetector
-
-if TYPE_CHECKING:
-    from support.worker_processes import Field, Process
-
-    from effectlog import EffectLog
 
 STOPPED = 2.5
 """Seconds for which a worker is stopped: past every timeout here."""

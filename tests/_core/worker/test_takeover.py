@@ -10,33 +10,27 @@ import sqlite3
 import threading
 import time
 from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import held_worker
 import pytest
 from support.forked import prepared
-from support.worker_processes import completed
+from support.worker_processes import Field, Process, completed
 from worker_app import once, quick, slow, stays_once, two
 
 from effectlog import AttemptOutcome, EffectLog, RunState
+from effectlog._core.runs.service import RunService
 from effectlog._core.worker import maintenance, takeover
 from effectlog._core.worker.claim_loop import ClaimLoop
-from effectlog._tools.doctor.examination import examine
+from effectlog._tools.doctor.examination import Health, examine
 from effectlog._tools.operator.run_notes import notes_about
 from effectlog._tools.operator.workers import workers_of
 from effectlog.store.protocol import RunFilter
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-
-    from support.worker_processes import Field, Process
-
-    from effectlog._core.runs.service import RunService
-    from effectlog._tools.doctor.examination import Health
 
 
 @pytest.mark.timed

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 
 from effectlog import EffectLog
 from effectlog._core.keys import is_same_function
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 TASKS = """
 import multiprocessing

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING
 
 import pytest
+from support.worker_processes import Field
 
 from effectlog import (
     AttemptOutcome,
@@ -14,15 +14,11 @@ from effectlog import (
     EffectLogWarning,
     Retry,
     RunFailed,
+    RunRecord,
     durable_task,
     effect,
 )
 from effectlog._core.context import attempt_or_none
-
-if TYPE_CHECKING:
-    from support.worker_processes import Field
-
-    from effectlog import RunRecord
 
 ONCE = Retry(max_attempts=1)
 

@@ -7,15 +7,12 @@ import os
 import subprocess
 import sys
 import warnings
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
 from effectlog import ConfigurationError, EffectLog, StoreClosed, durable_task
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
 
 
 @durable_task(name="entered.task")

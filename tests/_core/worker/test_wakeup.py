@@ -5,16 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
+from support.worker_processes import Field, Process
 from worker_app import limited
 
-if TYPE_CHECKING:
-    from support.worker_processes import Field, Process
-
-    from effectlog import EffectLog
-
+from effectlog import EffectLog
 
 TICK = 1 / os.sysconf("SC_CLK_TCK")
 """The seconds in which the system counts processor time."""

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import psutil
 import pytest
@@ -18,9 +18,6 @@ from support.platforms import WINDOWS, Process
 from support.snippets import code_blocks
 
 from effectlog._tools.demo.runner import PARTS, SIGKILL, TAKEOVER, Counts, Moment, Outcome, verdict
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 README = ROOT / "README.md"
 

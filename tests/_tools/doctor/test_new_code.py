@@ -8,7 +8,8 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support import ROOT
@@ -18,9 +19,6 @@ from support.terminal import Terminal
 from effectlog import EffectLog, durable_task
 from effectlog._tools.doctor import new_code
 from effectlog.codec import JsonCodec
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 __all__ = ["store"]
 

@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 
-from effectlog import EffectLog, durable_task
+from effectlog import EffectLog, Task, durable_task
 from effectlog._tools.operator.run_notes import notes_about
 from effectlog._tools.operator.workers import SlotUsage
 from effectlog.store import commands as c
 from effectlog.store.protocol import WorkerRow, reported_tasks
 from effectlog.store.sqlite import SqliteStore
 from effectlog.testing import MovableClock
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from effectlog import Task
 
 gates: list[asyncio.Event] = []
 

@@ -7,15 +7,17 @@ import html
 import json
 import subprocess
 import sys
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.on_each_store import log, reached, store
 from support.released_builds import SECOND, THIRD, environment_of
 
-from effectlog import EffectLog, EffectLogWarning, durable_task, sleep
+from effectlog import EffectLog, EffectLogWarning, Run, durable_task, sleep
 from effectlog._core.runs import run as handles
 from effectlog._core.runs.records import jsonable
 from effectlog._core.worker.worker_status import report
@@ -24,12 +26,6 @@ from effectlog._tools.operator.run_notes import notes_about, wait_of
 from effectlog._tools.operator.workers import workers_of
 from effectlog.store.sqlite import SqliteStore
 from effectlog.testing import MovableClock
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-    from pathlib import Path
-
-    from effectlog import Run
 
 __all__ = ["log", "store"]
 

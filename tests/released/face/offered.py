@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import ast
 import logging
+from collections.abc import Mapping
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from types import ModuleType
+from types import ModuleType
+from typing import Any, ParamSpec, TypeVar
 
 ALL = ()
 FOR_PROGRAMS: dict[str, tuple[str, ...]] = {

@@ -7,15 +7,13 @@ import enum
 import inspect
 import re
 import sys
+from collections.abc import Iterable
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, get_overloads
+from typing import Any, get_overloads
 
 from effectlog import Destination
 
 from .offered import FOR_PROGRAMS, FOR_STORES, offered
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 OPERATORS = {"__aenter__", "__await__", "__call__", "__enter__", "__iter__", "__len__"}
 RETURNED = {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from datetime import datetime  # noqa: TC003 - a schedule reads the annotation
+from datetime import datetime
 
 from effectlog import Destination, Rate, Retry, Unknown, current_log, durable_task, effect, signal
 

@@ -8,8 +8,10 @@ import sqlite3
 import subprocess
 import sys
 import uuid
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
@@ -29,10 +31,6 @@ from effectlog.store.sqlite import database_file
 from effectlog.testing import MovableClock
 from effectlog.testing.conformance import check_store
 from effectlog.testing.conformance.bench import Bench
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-    from pathlib import Path
 
 NAME = "0012_add_context_and_error_fields.sql"
 DECLINED = ErrorInfo("Declined", "no", "the same traceback")

@@ -10,7 +10,9 @@ import signal
 import sqlite3
 import subprocess
 import sys
+from collections.abc import Callable
 from contextlib import closing
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -26,9 +28,6 @@ from effectlog.store.postgres_url import parse_url
 from effectlog.store.sqlite import SqliteStore, database_file
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
     import asyncpg
 
 SQL = "effectlog/store/sql"

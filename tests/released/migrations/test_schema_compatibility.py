@@ -8,7 +8,8 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from released.migrations.note_migrations import hashes, noted
@@ -21,9 +22,6 @@ from effectlog.store.rules.execute import execute
 from effectlog.store.sql import statements, transaction
 from effectlog.store.sql.statements import Migration
 from effectlog.store.sqlite import SqliteStore
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 PROGRAM = """
 import asyncio, sys

@@ -10,18 +10,15 @@ import runpy
 import subprocess
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 from support.released_builds import FIRST, ROOT, SECOND, THIRD, environment_of, failed_tests, laid_out
 from support.snippets import run_snippet, snippets
 
 from effectlog import ConfigurationError, EffectLog, durable_task, effect
+from effectlog.store.protocol import Store
 from effectlog.testing import MovableClock
 from effectlog.testing.conformance import check_store
-
-if TYPE_CHECKING:
-    from effectlog.store.protocol import Store
 
 PAGES = [
     (FIRST, "README.md"),

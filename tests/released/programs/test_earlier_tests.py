@@ -5,14 +5,11 @@ from __future__ import annotations
 import ast
 import re
 import shutil
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from support.lanes import NEEDS
 from support.released_builds import ROOT, SECOND, THIRD, failed_tests, laid_out
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 INTERNAL = re.compile(
     r"^\s*(from|import) effectlog\.(?!blocking|clients|destinations|errors|telemetry|testing|ui)"

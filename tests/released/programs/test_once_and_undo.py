@@ -13,20 +13,16 @@ import subprocess
 import sys
 import time
 from collections import Counter
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import psycopg
 import pytest
 from support.released_builds import SECOND, THIRD, environment_of
 
-from effectlog import EffectLog
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from effectlog import RunRecord
+from effectlog import EffectLog, RunRecord
 
 PROGRAM = Path(__file__).with_name("rolled_trips.py")
 PATIENCE = 30

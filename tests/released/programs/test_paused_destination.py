@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 import shutil
 import signal
+import subprocess
 from collections import Counter
+from collections.abc import Iterator
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.queue_shop import until
@@ -15,11 +18,6 @@ from support.released_builds import ROOT, THIRD, environment_of
 from support.terminal import Terminal
 
 from effectlog import EffectLog, durable_task
-
-if TYPE_CHECKING:
-    import subprocess
-    from collections.abc import Iterator
-    from pathlib import Path
 
 pytestmark = pytest.mark.slow
 NAME = "bank (live)"

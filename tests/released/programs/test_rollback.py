@@ -10,16 +10,13 @@ import os
 import shutil
 import subprocess
 import sys
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from support.released_builds import FOURTH, ROOT, SECOND, environment_of
 from support.released_stores import FOLDER, differences, expected
 
 from effectlog import EffectLog
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 READ = """
 import json, sys

@@ -12,11 +12,13 @@ import signal
 import subprocess
 import sys
 from collections import Counter
+from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import asdict
 from datetime import datetime, timedelta
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support import APPS
@@ -25,10 +27,6 @@ from support.released_stores import differences
 
 from effectlog import EffectLog
 from effectlog.testing.destinations import CountingDestination, Fault
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 EARLIER, TODAY = "earlier", "today"
 PAYMENTS = 3

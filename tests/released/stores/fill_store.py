@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
@@ -26,8 +27,6 @@ from support.released_stores import contents, requests
 from effectlog import Applied, EffectLog, NotApplied
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
     from effectlog.sync import SyncLog, SyncRun
 
 STORE, EXPECTED = sys.argv[1], Path(sys.argv[2])

@@ -8,25 +8,30 @@ import importlib
 import sys
 import time
 from collections import Counter
+from collections.abc import Iterator
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.postgres_server import copied_database
 from support.released_stores import FOLDER, SAMPLES, contents, differences, expected, requests, restored
 from support.terminal import Terminal
 
-from effectlog import ActionRefused, Applied, EffectLog, IdempotencyConflict, NotApplied, RunPurged, Task
+from effectlog import (
+    ActionRefused,
+    Applied,
+    EffectLog,
+    IdempotencyConflict,
+    NotApplied,
+    RunPurged,
+    RunSummary,
+    Task,
+)
 from effectlog._core import carried
+from effectlog.sync import SyncLog
 from effectlog.testing.crash_rounds import File
 from effectlog.testing.crash_schemas import Schema
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
-
-    from effectlog import RunSummary
-    from effectlog.sync import SyncLog
 
 WITH_CONTEXT = [one for one in SAMPLES if one.parent.name not in ("647e976", "6eef58e", "9405030", "19ea5af")]
 """The stores that have the columns for carried values and error fields."""

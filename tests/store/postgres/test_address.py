@@ -12,6 +12,8 @@ import signal
 import socket
 import subprocess
 import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
@@ -30,9 +32,6 @@ from effectlog.store.postgres.schema import statements_for
 from effectlog.store.postgres_url import parse_url
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from pathlib import Path
-
     Fill = Callable[[str], str]
 
 WHERE = """SELECT current_setting('port'), inet_server_addr() IS NULL, current_database()::text,

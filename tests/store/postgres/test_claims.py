@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 import psycopg
@@ -16,12 +17,9 @@ from effectlog.store.postgres.schema import statements_for
 from effectlog.store.protocol import RunFilter
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from effectlog.store.postgres.store import PostgresStore
 
     OpenStore = Callable[..., Awaitable[PostgresStore]]
-    from collections.abc import Awaitable, Callable
 
     from effectlog.store.postgres.store import PostgresStore
 

@@ -3,7 +3,7 @@ server."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable
 
 import pytest
 from support.postgres_commands import create, do, new_run
@@ -12,15 +12,10 @@ from effectlog.errors import StoreError, StoreRefused
 from effectlog.store import commands as c
 from effectlog.store.postgres import store as dry_run
 from effectlog.store.postgres.store import PostgresStore
-from effectlog.store.probe import prove
+from effectlog.store.probe import DryRunTarget, prove
 from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import StoredRun
 from effectlog.testing.conformance import GUARANTEES, check_store
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog.store.probe import DryRunTarget
-    from effectlog.store.rows import StoredRun
 
 
 @pytest.mark.timeout(180)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 import pytest
@@ -15,8 +16,6 @@ from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from effectlog.store.postgres.store import PostgresStore
 
     OpenStore = Callable[..., Awaitable[PostgresStore]]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
 
 import pytest
 from support.postgres_commands import create, do, new_run, psql
@@ -14,11 +14,7 @@ from support.proxy import Proxy
 from effectlog.errors import StoreError, StoreRefused
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from effectlog.store.rows import NewRun
+from effectlog.store.rows import NewRun
 
 
 @pytest.fixture

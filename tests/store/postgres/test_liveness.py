@@ -9,6 +9,7 @@ import os
 import signal
 import sys
 import time
+from collections.abc import AsyncIterator, Awaitable, Callable
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
@@ -28,8 +29,6 @@ from effectlog.store.postgres.schema import claim_lock_key
 from effectlog.store.postgres.store import PostgresStore
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
-
     import asyncpg
 
     OpenStore = Callable[..., Awaitable[PostgresStore]]

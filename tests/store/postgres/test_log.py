@@ -7,8 +7,9 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 import shop
@@ -19,9 +20,6 @@ from support.stopping import stopping
 
 from effectlog import Applied, EffectLog, EffectState, RunHeld, RunState, StoreError
 from effectlog.store.postgres.store import PostgresStore
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 @pytest.fixture(autouse=True)

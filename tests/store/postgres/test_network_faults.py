@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 import uuid
-from typing import TYPE_CHECKING
+from collections.abc import AsyncIterator, Iterator
 
 import pytest
 from support import APPS, ROOT
@@ -23,12 +23,7 @@ from effectlog import EffectLog, durable_task
 from effectlog.codec import JsonCodec
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
-from effectlog.store.rows import NewRun
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
-
-    from effectlog.store.rows import StoredRun
+from effectlog.store.rows import NewRun, StoredRun
 
 
 @pytest.fixture

@@ -5,20 +5,17 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
+import pytest
 from support.postgres_commands import create, new_run, psql, running, start, until
 
 from effectlog.store import commands as c
 from effectlog.store.postgres import store as postgres
+from effectlog.store.postgres.store import PostgresStore
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    import pytest
-
-    from effectlog.store.postgres.store import PostgresStore
-
     OpenStore = Callable[..., Awaitable[PostgresStore]]
 
 

@@ -9,7 +9,8 @@ import logging
 import shutil
 import subprocess
 import time
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from typing import Any
 from urllib.parse import urlsplit, urlunsplit
 
 import asyncpg
@@ -25,9 +26,6 @@ from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.testing.conformance import GUARANTEES, check_store
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 PROGRAM = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
 TOPICS = (".claims", ".concurrency", ".idempotency")

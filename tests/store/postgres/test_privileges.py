@@ -6,7 +6,7 @@ from __future__ import annotations
 import subprocess
 import sys
 import uuid
-from typing import TYPE_CHECKING
+from collections.abc import AsyncIterator
 from urllib.parse import urlsplit
 
 import pytest
@@ -15,9 +15,6 @@ from support.postgres_commands import psql
 
 from effectlog import EffectLog, StoreRefused, current_transaction, durable_task, effect
 from effectlog.store.postgres.store import PostgresStore
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
 
 # As docs/postgresql.md says.
 GRANTS = """

@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import signal
-from typing import TYPE_CHECKING, Any
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from typing import Any
 
 import asyncpg
 import pytest
@@ -21,9 +22,6 @@ from effectlog import EffectLog, StoreError, durable_task, effect
 from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 
 
 class Pair:

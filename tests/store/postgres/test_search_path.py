@@ -11,7 +11,7 @@ import re
 import subprocess
 import sys
 import uuid
-from typing import TYPE_CHECKING
+from collections.abc import AsyncIterator
 from urllib.parse import urlsplit
 
 import psycopg
@@ -23,12 +23,7 @@ from effectlog import EffectLog, current_transaction, durable_task, effect
 from effectlog.store.postgres import database_identity
 from effectlog.store.postgres.schema import statements_for
 from effectlog.store.postgres.user_transactions import caller_transactions
-from effectlog.store.sql.statements import early_migrations, migrations, statements
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from effectlog.store.sql.statements import Migration
+from effectlog.store.sql.statements import Migration, early_migrations, migrations, statements
 
 GRAMMAR = {
     "all", "and", "any", "array", "as", "between", "bigint", "by", "cast", "check", "coalesce", "conflict", "exists", "extract",

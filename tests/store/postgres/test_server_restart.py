@@ -6,8 +6,8 @@ import asyncio
 import logging
 import signal
 import time
+from collections.abc import Iterator
 from datetime import timedelta
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 import pytest
@@ -20,9 +20,6 @@ from effectlog._tools.operator.workers import workers_of
 from effectlog.store import commands as c
 from effectlog.store.postgres import session as postgres_session
 from effectlog.store.postgres.store import PostgresStore
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 @pytest.fixture(scope="module")

@@ -8,8 +8,10 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import fleet_worker
 import pytest
@@ -23,10 +25,6 @@ from effectlog import Applied, EffectLog, NotApplied, Run, RunRecord
 from effectlog.store.postgres import PostgresStore
 from effectlog.testing.conformance import GUARANTEES, check_store
 from effectlog.testing.destinations import CountingDestination
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
-    from pathlib import Path
 
 pytestmark = [pytest.mark.slow, pytest.mark.paced]
 

@@ -6,15 +6,13 @@ suite.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import Any
 
 import pytest
 
 from effectlog.store import commands as c
 from effectlog.store.rules import claims
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 FREE = c.TaskLimit(("mail", "mail.before"))
 TWO_AT_ONCE = c.TaskLimit(("charge",), concurrency=2)

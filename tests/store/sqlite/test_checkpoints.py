@@ -9,7 +9,7 @@ from __future__ import annotations
 import sqlite3
 import sys
 from contextlib import closing
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from support.child_processes import STORE, children
@@ -18,9 +18,6 @@ from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
 from effectlog.store.sqlite.database_file import reset_bug
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has locks that hold a checkpoint off")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING
+from collections.abc import AsyncIterator
 
 import pytest
 
@@ -15,9 +15,6 @@ from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing.clock import MovableClock
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
 
 LEASE = 30.0
 FENCE = c.Fence("run", 1)

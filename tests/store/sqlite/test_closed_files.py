@@ -8,7 +8,7 @@ import subprocess
 import sys
 import tempfile
 from contextlib import closing
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import psutil
 import pytest
@@ -17,9 +17,6 @@ from support.platforms import NO_MODES, WINDOWS, not_on_windows
 from effectlog import EffectLog, StoreRefused, durable_task, effect
 from effectlog.store.sqlite import SqliteStore, file_guard
 from effectlog.testing import crash_matrix
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 @pytest.fixture(autouse=True, params=["as the system is", "without OFD locks"])

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import tempfile
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 from support.child_processes import LIVENESS, children
@@ -14,12 +14,8 @@ from support.crash_harness import wait_until_stopped
 from support.platforms import NO_FORK, NO_MODES, WINDOWS, kill, not_on_windows, suspend
 
 from effectlog.errors import StoreError
+from effectlog.store.protocol import Liveness
 from effectlog.store.sqlite.liveness import NoLiveness, has_live_owner, liveness_beside
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from effectlog.store.protocol import Liveness
 
 HOLDER = f"""
 {LIVENESS}

@@ -8,8 +8,10 @@ import sqlite3
 import sys
 import threading
 import time
+from collections.abc import AsyncIterator
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -18,10 +20,6 @@ from effectlog.store.rows import NewRun
 from effectlog.store.sqlite import connection as change_watch
 from effectlog.store.sqlite import connection as inotify
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-    from pathlib import Path
 
 SOON = 0.5
 """Seconds, for a busy machine; on an idle one it takes milliseconds."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from contextlib import closing
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from support.platforms import NO_MODES, not_on_windows
@@ -13,9 +13,6 @@ from support.platforms import NO_MODES, not_on_windows
 from effectlog.errors import StoreRefused
 from effectlog.store.sqlite import database_file
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 async def refusal(path: Path) -> str:

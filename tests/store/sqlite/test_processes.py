@@ -7,7 +7,7 @@ import gc
 import sqlite3
 import threading
 from contextlib import closing
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from support.child_processes import STORE, children
@@ -15,9 +15,6 @@ from support.platforms import NO_FORK, not_on_windows
 
 from effectlog.store.protocol import RunFilter
 from effectlog.store.sqlite import SqliteStore
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 FORKING = """
 import warnings

@@ -6,17 +6,14 @@ What is acknowledged is seen by nobody.
 from __future__ import annotations
 
 import shutil
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 from support.platforms import NO_MOVE, WINDOWS, not_on_windows
 
 from effectlog import ConfigurationError, EffectLog, Retry, StoreError, StoreRefused, durable_task, effect
 from effectlog.store.sqlite import file_guard
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 sent: list[int] = []
 

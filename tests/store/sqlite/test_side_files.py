@@ -9,9 +9,9 @@ import sqlite3
 import stat
 import tempfile
 import threading
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 from support.platforms import NO_MODES, not_on_windows
@@ -21,9 +21,6 @@ from effectlog.errors import StoreError
 from effectlog.store import commands as c
 from effectlog.store.sqlite.liveness import liveness_beside
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 unix = not_on_windows(NO_MODES)
 

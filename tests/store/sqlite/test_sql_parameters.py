@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -19,9 +20,6 @@ from effectlog.store.sqlite.store import SqliteStore
 from effectlog.store.sqlite.transaction import _for_rows
 from effectlog.testing.clock import MovableClock
 from effectlog.testing.conformance import check_store
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 SQL = statements("sqlite")
 NOT_CODE = re.compile(r"--[^\n]*|'[^']*'")

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
 
 import pytest
 from support.postgres_commands import start
@@ -15,10 +16,6 @@ from effectlog.clock import SystemClock
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
-    from pathlib import Path
 
 HOUR = 3600.0
 broken: list[bool] = []

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 
@@ -13,9 +13,6 @@ from effectlog import AttemptOutcome, EffectLog, Retry, durable_task, effect
 from effectlog.clock import SystemClock
 from effectlog.store.sqlite.liveness import NoLiveness
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 TEN_MINUTES = 600.0
 requested: list[str] = []

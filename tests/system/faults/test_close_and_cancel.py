@@ -13,8 +13,9 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from support.fault_processes import whole
@@ -29,10 +30,6 @@ from effectlog import (
     durable_task,
     effect,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-    from pathlib import Path
 
 AT_ONCE = 10.0
 """Seconds that an answer may take which is called immediate, on a machine that is busy; one that waits hangs.

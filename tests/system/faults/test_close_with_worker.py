@@ -7,14 +7,11 @@ import asyncio
 import subprocess
 import sys
 import threading
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 
 from effectlog import EffectLog, durable_task
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 began = threading.Event()
 

@@ -7,9 +7,11 @@ import contextlib
 import logging
 import signal
 import sqlite3
+from collections.abc import Callable
 from contextlib import closing
+from pathlib import Path
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from support.postgres_server import Server
@@ -18,10 +20,6 @@ from effectlog import EffectLog, StoreError, current_attempt, durable_task
 from effectlog._core.engine import store_outage
 from effectlog.errors import StoreTrouble
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
 
 AWAY, BACK = "the store can't be used for now", "the store can be used again after"
 

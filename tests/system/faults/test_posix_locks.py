@@ -12,8 +12,8 @@ import subprocess
 import sys
 import threading
 import warnings
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 import stray_close_program
@@ -22,9 +22,6 @@ from support.forked import outcome
 
 from effectlog import ConfigurationError, EffectLog, StoreError, StoreRefused, durable_task
 from effectlog.store.sqlite.file_guard import HAS_OFD_LOCKS
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 PROGRAM = APPS / "stray_close_program.py"
 pytestmark = pytest.mark.skipif(

@@ -13,7 +13,8 @@ import sys
 import threading
 import time
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import fault_app
 import pytest
@@ -21,13 +22,9 @@ from support import APPS
 from support.fault_processes import Crew, judge, left, requests_made, whole
 
 from effectlog import EffectLog, NotApplied, Retry, RunState, durable_task, effect, signal
+from effectlog.testing import CountingDestination
 from effectlog.testing.conformance import GUARANTEES
 from effectlog.testing.destinations import Fault
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from effectlog.testing import CountingDestination
 
 
 @pytest.fixture

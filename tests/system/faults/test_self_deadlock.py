@@ -12,7 +12,9 @@ import subprocess
 import sys
 import threading
 import time
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
 
 import aiosqlite
 import pytest
@@ -21,10 +23,6 @@ from support.callers import BLOCKING, from_sqlite3
 from effectlog import EffectLog, Retry, current_attempt, current_log, durable_task, effect
 from effectlog._core.engine import store_outage
 from effectlog.store.sqlite import file_guard
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from pathlib import Path
 
 # Since Python 3.13. Leaving one open is the mistake that these tests make on purpose.
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")

@@ -9,8 +9,10 @@ import sqlite3
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -21,10 +23,6 @@ from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
 from effectlog.store.sqlite.connection import translated
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 WORKER = """
 import asyncio, logging, sys

@@ -6,24 +6,29 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+import sqlite3
 import subprocess
 import sys
 import threading
+from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass, field
-from pathlib import Path  # noqa: TC003 - a field of a dataclass
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 
-from effectlog import EffectLog, EffectState, NotApplied, Retry, RunState, StoreError, durable_task, effect
+from effectlog import (
+    EffectLog,
+    EffectState,
+    NotApplied,
+    Retry,
+    Run,
+    RunState,
+    StoreError,
+    durable_task,
+    effect,
+)
 from effectlog._core.engine import batches
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    import sqlite3
-    from collections.abc import AsyncIterator, Callable, Iterator
-
-    from effectlog import Run
 
 LEASE = 1.2
 

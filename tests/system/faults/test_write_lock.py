@@ -9,8 +9,9 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import fault_app
 import pytest
@@ -19,12 +20,7 @@ from support.fault_processes import Crew, judge, left, whole, write_locked
 from effectlog import EffectLog, Retry, StoreError, durable_task, effect
 from effectlog.store.sqlite import store as sqlite
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
-
-    from effectlog.testing import CountingDestination, MovableClock
+from effectlog.testing import CountingDestination, MovableClock
 
 BUSY_TIMEOUT = 0.2
 requested: list[str] = []

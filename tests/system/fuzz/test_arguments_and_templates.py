@@ -13,9 +13,10 @@ import os
 import sys
 import tempfile
 import uuid
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -27,9 +28,6 @@ from effectlog import EffectLog
 from effectlog._core.keys import KeyTemplate
 from effectlog.cli.main import command_line
 from effectlog.errors import KeyTemplateError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 texts = st.text(max_size=12) | st.sampled_from(
     [

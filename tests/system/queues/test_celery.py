@@ -6,7 +6,9 @@ import os
 import re
 import signal
 import uuid
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from subprocess import Popen
+from typing import Any
 
 import celery
 import pytest
@@ -14,10 +16,6 @@ from support.postgres_server import Server
 from support.queue_shop import QueueShop, until
 
 from effectlog import RunFailed, RunHeld
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from subprocess import Popen
 
 pytestmark = pytest.mark.slow
 

@@ -4,17 +4,12 @@ from __future__ import annotations
 
 import os
 import signal
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
+from subprocess import Popen
 
 import psycopg
 import pytest
-from support.queue_shop import until
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from subprocess import Popen
-
-    from support.queue_shop import QueueShop
+from support.queue_shop import QueueShop, until
 
 PLATFORM = """
 import os, signal, sys

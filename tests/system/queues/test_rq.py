@@ -4,18 +4,13 @@ from __future__ import annotations
 
 import os
 import signal
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
 
 import pytest
 import rq
 from redis import Redis
 from rq.job import Job
-from support.queue_shop import until
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from support.queue_shop import QueueShop
+from support.queue_shop import QueueShop, until
 
 
 @pytest.fixture

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import pytest
 from support import broken_stores
 from support.dict_store import Database, DictStore
@@ -12,10 +10,7 @@ from effectlog.errors import StoreRefused
 from effectlog.store import commands as c
 from effectlog.store.probe import prove
 from effectlog.testing.clock import MovableClock
-from effectlog.testing.conformance import GUARANTEES, check_store
-
-if TYPE_CHECKING:
-    from effectlog.testing.conformance import Report
+from effectlog.testing.conformance import GUARANTEES, Report, check_store
 
 MISSING = {
     broken_stores.ForgetsOwners: ["owner and lease are stored", "a live lease is respected"],

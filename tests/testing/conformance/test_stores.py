@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from support.checked_stores import EMBEDDED, Checked
 
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
-from effectlog.store.rows import NewRun
+from effectlog.store.rows import NewRun, StoredRun
 from effectlog.testing.conformance import GUARANTEES, check_store
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from effectlog.store.rows import StoredRun
 
 
 @pytest.mark.parametrize("name", EMBEDDED)

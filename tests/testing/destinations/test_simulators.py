@@ -6,20 +6,18 @@ import http.client
 import socket
 import sqlite3
 import threading
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
 from effectlog._base.contract import Verdict
 from effectlog.testing.destinations import KINDS, AnswerError, CountingDestination, Fault, send
 from effectlog.testing.destinations.server import Ledger, Receiver, Reply
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 DEDUPLICATING = sorted(kind for kind, behaviour in KINDS.items() if behaviour.contract.deduplicates)
 HOUR = timedelta(hours=1)

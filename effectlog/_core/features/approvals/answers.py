@@ -2,30 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from effectlog._base.model import Answered, MarkKind, QuestionRecord
+from effectlog._base.model import Answered, MarkKind, QuestionRecord, RunState
 from effectlog._base.printable import moment, quoted
 from effectlog._base.validation import encode_cursor, is_name, is_storable
 from effectlog._core import telemetry
+from effectlog._core.engine.engine import Engine
 from effectlog._core.runs.resolve import refuse_inside
 from effectlog._core.runs.send import not_found
 from effectlog.clock import utc
 from effectlog.errors import ActionRefused, ConfigurationError, EffectLogError
 from effectlog.store import commands as c
+from effectlog.store.rows import MarkRow, Place
 from effectlog.store.rules.approvals import effect_key_of, id_of, is_open, number_of, question_of, verdict_of
 from effectlog.store.working_set import mark_id
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable
-
-    from effectlog._base.model import RunState
-    from effectlog._core.engine.engine import Engine
-    from effectlog.store.rows import MarkRow, Place
-
 
 KINDS = frozenset({MarkKind.QUESTION, MarkKind.ANSWER, MarkKind.VOID})
 """The mark kinds that store approval questions and their outcomes."""

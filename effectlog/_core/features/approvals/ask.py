@@ -7,11 +7,11 @@ only if it matches the approved call.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 from effectlog._base.model import MarkKind
 from effectlog._core.attempt.stop import Unable
 from effectlog._core.attempt.writes import stopped_by
+from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.doubt_policy import named
 from effectlog._core.effects.settle_doubt import rest
 from effectlog._core.effects.sync_or_async import ShieldedCommit
@@ -21,12 +21,8 @@ from effectlog._core.keys import OtherSecretError, fingerprints
 from effectlog.codec import fingerprint
 from effectlog.errors import EffectConflict, EffectRejected, StoreError
 from effectlog.store import commands as c
-from effectlog.store.rows import Question
+from effectlog.store.rows import MarkRow, Question
 from effectlog.store.rules.approvals import SHOWN, differing, newest, question_of, verdict_of
-
-if TYPE_CHECKING:
-    from effectlog._core.effects.call_state import CallState
-    from effectlog.store.rows import MarkRow
 
 
 async def ask_first(call: CallState) -> None:

@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from effectlog._base.printable import spelled_out
 from effectlog._base.validation import seconds
 from effectlog._core.keys.template import Field, Template, is_whole
+from effectlog.clock import Duration
 from effectlog.codec import form_of
 from effectlog.codec.classes import is_namedtuple, is_pydantic, is_record, state_of
 from effectlog.codec.orm_rows import rows_in
 from effectlog.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from effectlog.clock import Duration
 
 
 class Approval:

@@ -4,23 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import math
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
 from msgspec import Struct
 
 from effectlog._base.model import EffectState, RunState
 from effectlog._base.printable import counted, listed
+from effectlog._core.runs.service import RunService
 from effectlog.errors import RunNotFound
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import StoredSummary
 from effectlog.store.rules.undo import is_child
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from effectlog._core.runs.service import RunService
-    from effectlog.store.rows import StoredSummary
-
 
 _PAGE = 500
 

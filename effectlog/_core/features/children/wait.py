@@ -10,30 +10,27 @@ import asyncio
 import contextlib
 import math
 import time
-from typing import TYPE_CHECKING, NoReturn, cast
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import NoReturn, cast
 
 from msgspec import json
 
 from effectlog._base.model import MarkKind, RunState
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.concurrent_work import Parking, others_progressing
 from effectlog._core.attempt.resting import Awaited
 from effectlog._core.attempt.stop import Held, Parked, Unable
 from effectlog._core.attempt.writes import post_mark, record_failures
+from effectlog._core.decorators.spec import EndsCall
 from effectlog._core.effects.parking import PARK_AFTER, blocked, park
 from effectlog._core.effects.sync_or_async import Read, Sleep
+from effectlog._core.engine.engine import Engine
 from effectlog.errors import ConfigurationError, EffectLogError, RunNotFound, RunWaiting, StoreError
 from effectlog.store import commands as c
+from effectlog.store.protocol import Store
 from effectlog.store.rows import MarkRow, RunEnd
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.decorators.spec import EndsCall
-    from effectlog._core.engine.engine import Engine
-    from effectlog.store.protocol import Store
-
-    IfPurged = Mapping[str, Callable[[], Awaitable[RunEnd | None]]]
+IfPurged = Mapping[str, Callable[[], Awaitable[RunEnd | None]]]
 
 
 _LOOK = 0.1

@@ -11,19 +11,16 @@ import time
 from asyncio import CancelledError
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
+from effectlog._base.contract import Destination
 from effectlog._core.attempt.stop import Over, TimedOut
 from effectlog._core.clients.read_errors import is_down
+from effectlog._core.context import Request
+from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.sync_or_async import Sleep
 from effectlog.errors import StoreClosed
 from effectlog.store import commands as c
 from effectlog.store.optional_reads import check_pauses
-
-if TYPE_CHECKING:
-    from effectlog._base.contract import Destination
-    from effectlog._core.context import Request
-    from effectlog._core.effects.call_state import CallState
 
 logger = logging.getLogger("effectlog")
 

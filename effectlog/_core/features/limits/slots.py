@@ -8,24 +8,21 @@ from __future__ import annotations
 
 import inspect
 import time
-from typing import TYPE_CHECKING
 
+from effectlog._base.contract import Destination, Rate
 from effectlog._base.model import MarkKind
 from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_task
 from effectlog._core.attempt.concurrent_work import Parking
 from effectlog._core.clients.read_errors import slow_down_delay_of
 from effectlog._core.decorators.registry import rank_of, registered
+from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.parking import LONGEST_BESIDE, PARK_AFTER, blocked, park
 from effectlog._core.effects.sync_or_async import Commit, Sleep
 from effectlog._core.effects.waits import store_now
 from effectlog.store import commands as c
 from effectlog.store.rules.rate_limits import AGAIN
-
-if TYPE_CHECKING:
-    from effectlog._base.contract import Destination, Rate
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.effects.call_state import CallState
 
 _SINCE = time.time()
 """Roughly when this process opened its stores. If processes disagree on a rate, the newer process wins."""

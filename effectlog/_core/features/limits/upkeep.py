@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from effectlog._base.contract import Destination
 from effectlog._base.model import LimitRecord
 from effectlog._base.validation import check_name, is_name
 from effectlog._core.decorators.registry import declared_effects
+from effectlog._core.engine.engine import Engine
 from effectlog.clock import utc
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
 from effectlog.store.optional_reads import can_pause, check_pauses
+from effectlog.store.rows import LimitRow
 from effectlog.store.rules.rate_limits import LONGEST_PAUSE, free_at, is_down, is_idle, is_unused, last_use
-
-if TYPE_CHECKING:
-    from effectlog._core.engine.engine import Engine
-    from effectlog.store.rows import LimitRow
 
 _UNUSED_FOR = 86_400.0
 """Seconds after its last use at which a rate limit is deleted."""

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from concurrent import futures
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -13,9 +14,12 @@ from effectlog._base.error_info import is_final
 from effectlog._base.model import AttemptOutcome, MarkKind, RunState
 from effectlog._base.user_warnings import warn
 from effectlog._core import telemetry
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_loop
+from effectlog._core.attempt.calls import InFlight
 from effectlog._core.attempt.writes import post_mark
 from effectlog._core.context import CallersTransaction, hooks
+from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.decorators.task import options_of, spec_of
 from effectlog._core.decorators.watcher import current_watcher
 from effectlog._core.effects.fail_over import note_step
@@ -26,7 +30,8 @@ from effectlog._core.features.once.guest import Take
 from effectlog._core.features.once.marks import fact_key, fact_value, read_fact, undo_fact_key
 from effectlog._core.features.undo.request import undo_of
 from effectlog._core.features.undo.task import undo_task
-from effectlog._core.runs.run import if_purged, note_replay, note_undo, results_of
+from effectlog._core.runs.enqueue import Enqueuer
+from effectlog._core.runs.run import Run, if_purged, note_replay, note_undo, results_of
 from effectlog._core.runs.run_here import (
     LOOK_INTERVAL,
     claimable_in,
@@ -35,22 +40,12 @@ from effectlog._core.runs.run_here import (
     trace_joined,
     warn_if_written,
 )
+from effectlog._core.runs.service import RunService
+from effectlog._core.telemetry.settings import Traced
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
-from effectlog.store.rows import MarkRow
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.attempt.calls import InFlight
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog._core.runs.enqueue import Enqueuer
-    from effectlog._core.runs.run import Run
-    from effectlog._core.runs.service import RunService
-    from effectlog._core.telemetry.settings import Traced
-    from effectlog.store.protocol import Store
-    from effectlog.store.rows import AttemptRow, RunEnd
+from effectlog.store.protocol import Store
+from effectlog.store.rows import AttemptRow, MarkRow, RunEnd
 
 _PARKED = (AttemptOutcome.WAITED, AttemptOutcome.HELD)
 _LONGEST_UNATTENDED = 600.0

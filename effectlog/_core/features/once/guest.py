@@ -8,23 +8,19 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.calls import InFlight
 from effectlog._core.attempt.stop import Released
 from effectlog._core.attempt.writes import record_failures
+from effectlog._core.context import CallersTransaction
+from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.effects.sync_or_async import Operation
-from effectlog._core.worker.execute_attempt import STOP_GRACE
+from effectlog._core.worker.execute_attempt import STOP_GRACE, RunningAttempts
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.attempt.calls import InFlight
-    from effectlog._core.context import CallersTransaction
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog._core.worker.execute_attempt import RunningAttempts
 
 _POLL = 0.1
 """Seconds between checks whether the caller's attempt has begun to end."""

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
 from effectlog._base.model import MarkKind
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from effectlog.codec import Codec
-    from effectlog.store.rows import MarkRow
+from effectlog.codec import Codec
+from effectlog.store.rows import MarkRow
 
 _PREFIX = "effectlog:once:"
 _UNDO_PREFIX = "effectlog:undo-of:"

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from effectlog._base.inputs import visible
 from effectlog._base.user_warnings import warn_caller
 from effectlog.errors import ConfigurationError
 from effectlog.store.commands import Schedule
 from effectlog.store.rules.schedules import interval, next_tick, zone
-
-if TYPE_CHECKING:
-    import inspect
-    from collections.abc import Mapping
 
 _CHOICES: Mapping[str, tuple[str, ...]] = {"missed": ("last", "all", "none"), "overlap": ("queue", "skip")}
 _MACROS = {

@@ -8,28 +8,25 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from effectlog._base.model import ScheduleRecord
 from effectlog._base.validation import check_name
+from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.decorators.task import spec_of
+from effectlog._core.engine.engine import Engine
 from effectlog.clock import utc
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
+from effectlog.store.rows import ScheduleRow
 from effectlog.store.rules.schedules import MISSED_AFTER, due_ticks, next_tick, zone
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-
-    from effectlog._core.decorators.spec import TaskSpec
-    from effectlog._core.engine.engine import Engine
-    from effectlog.store.rows import ScheduleRow
 
 logger = logging.getLogger("effectlog")
 
 
-MakeRun: TypeAlias = "Callable[[TaskSpec, datetime], c.CreateRuns]"
+MakeRun: TypeAlias = Callable[[TaskSpec, datetime], c.CreateRuns]
 """A function that builds the command to create one tick's run."""
 
 INTERVAL = 1.0

@@ -4,20 +4,14 @@ from __future__ import annotations
 
 import inspect
 import weakref
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from effectlog._core.decorators.functions import annotated, argument_annotations
-from effectlog._core.decorators.registry import check_own_name
-from effectlog._core.decorators.spec import Annotation, Undo
-from effectlog._core.keys import signature_of
+from effectlog._core.decorators.registry import DeclaredEffect, check_own_name
+from effectlog._core.decorators.spec import Annotation, EffectSpec, Undo
+from effectlog._core.keys import Binder, signature_of
 from effectlog.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from effectlog._core.decorators.registry import DeclaredEffect
-    from effectlog._core.decorators.spec import EffectSpec
-    from effectlog._core.keys import Binder
 
 _VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, NoReturn
+from collections.abc import Sequence
+from typing import NoReturn
 
 from msgspec.structs import replace
 
@@ -15,20 +16,16 @@ from effectlog._core.context import attempt_or_none
 from effectlog._core.features.children.tree import aftermath
 from effectlog._core.features.undo.task import undo_run
 from effectlog._core.runs.send import not_found
+from effectlog._core.runs.service import RunService
 from effectlog.errors import ActionRefused, ConfigurationError
 from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag
 from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import StoredSummary
 from effectlog.store.rules.undo import (
     child_key,
     is_child,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from effectlog._core.runs.service import RunService
-    from effectlog.store.rows import StoredSummary
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 1.0
 """Seconds between checks whether a cancelled attempt has ended."""

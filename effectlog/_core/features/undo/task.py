@@ -10,10 +10,11 @@ import asyncio
 import inspect
 import logging
 import threading
+from collections.abc import Mapping
 from concurrent.futures import Future
 from functools import cache, lru_cache, partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -21,6 +22,7 @@ from effectlog._base.error_info import describe
 from effectlog._base.model import EffectState, Policy
 from effectlog._base.retry import Retry
 from effectlog._core.attempt import around
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.changed_keys import EarlierRecords
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.registry import declared_effects
@@ -39,9 +41,10 @@ from effectlog.errors import (
     EffectRejected,
     RunNotFound,
 )
+from effectlog.store.commands import Undoable
 from effectlog.store.from_url import store_flag
 from effectlog.store.protocol import RunFilter
-from effectlog.store.rows import NewRun
+from effectlog.store.rows import EffectRow, NewRun, StoredRun
 from effectlog.store.rules.undo import (
     PREFIX,
     applied_after_all,
@@ -51,13 +54,6 @@ from effectlog.store.rules.undo import (
     undoable_of,
 )
 from effectlog.store.working_set import mark_id
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from effectlog._core.attempt.attempt import Attempt
-    from effectlog.store.commands import Undoable
-    from effectlog.store.rows import EffectRow, StoredRun
 
 logger = logging.getLogger("effectlog")
 

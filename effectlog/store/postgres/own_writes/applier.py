@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING
+from collections.abc import Mapping, Sequence
 
 from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store import commands as c
@@ -21,21 +21,21 @@ from effectlog.store.postgres.batch import (
     is_start,
     news_of,
 )
+from effectlog.store.postgres.connection import Connection
 from effectlog.store.postgres.driver_errors import LOCK_TIMEOUT, is_unstorable, sqlstate
+from effectlog.store.postgres.liveness import PostgresLiveness
 from effectlog.store.postgres.news import ANYTHING, Announcer, News
-from effectlog.store.postgres.own_writes.durable_commit import Stalled, reports_stored_state
+from effectlog.store.postgres.own_writes.durable_commit import (
+    Stalled,
+    Transactions,
+    TransactionState,
+    reports_stored_state,
+)
 from effectlog.store.postgres.own_writes.optimistic_commit import Decided, KnownRuns
+from effectlog.store.postgres.pool import Pool
+from effectlog.store.postgres.server_clock import ServerClock
 from effectlog.store.postgres.standby import has_standby
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from effectlog.store.postgres.connection import Connection
-    from effectlog.store.postgres.liveness import PostgresLiveness
-    from effectlog.store.postgres.own_writes.durable_commit import Transactions, TransactionState
-    from effectlog.store.postgres.pool import Pool
-    from effectlog.store.postgres.server_clock import ServerClock
-    from effectlog.store.working_set import WorkingSet
+from effectlog.store.working_set import WorkingSet
 
 _ROWS_PER_SECOND = 1000.0
 _QUICK_TRIES = (0.002, 0.005, 0.01, 0.02)

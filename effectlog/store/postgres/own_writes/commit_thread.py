@@ -12,30 +12,25 @@ import contextvars
 import logging
 import threading
 import time
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import without_waiting
 from effectlog.store.postgres.batch import Batch, SetAside, news_of
 from effectlog.store.postgres.connection import IDLE_LIFETIME
 from effectlog.store.postgres.driver_errors import is_lost, sqlstate
-from effectlog.store.postgres.own_writes.durable_commit import COMMITS_PER_ROW
+from effectlog.store.postgres.own_writes.applier import Applier
+from effectlog.store.postgres.own_writes.durable_commit import COMMITS_PER_ROW, Transactions, Writer
 from effectlog.store.postgres.pipeline import Pipeline, RejectedError, UnencodableError
-from effectlog.store.postgres.pool import SHORT_WAIT
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping, Sequence
-
-    from effectlog.store.postgres.own_writes.applier import Applier
-    from effectlog.store.postgres.own_writes.durable_commit import Transactions, Writer
-    from effectlog.store.postgres.pool import Pool
-    from effectlog.store.postgres.server_clock import ServerClock
-    from effectlog.store.protocol import Apply
-    from effectlog.store.sql.row_mapping import Columns
-    from effectlog.store.working_set import RowsNeeded
+from effectlog.store.postgres.pool import SHORT_WAIT, Pool
+from effectlog.store.postgres.server_clock import ServerClock
+from effectlog.store.protocol import Apply
+from effectlog.store.sql.row_mapping import Columns
+from effectlog.store.working_set import RowsNeeded
 
 T = TypeVar("T")
 logger = logging.getLogger("effectlog")

@@ -9,15 +9,22 @@ import logging
 import random
 import secrets
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 import asyncpg  # type: ignore[import-untyped]
 
 from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store import commands as c
-from effectlog.store.postgres.connection import APPLICATION, EFFECT_APPLICATION, Connection, abandon, filled
+from effectlog.store.postgres.connection import (
+    APPLICATION,
+    EFFECT_APPLICATION,
+    Connection,
+    Querying,
+    abandon,
+    filled,
+)
 from effectlog.store.postgres.driver_errors import (
     DIVISION_BY_ZERO,
     LOCK_TIMEOUT,
@@ -26,13 +33,8 @@ from effectlog.store.postgres.driver_errors import (
     is_lost,
     sqlstate,
 )
+from effectlog.store.postgres.pool import Pool
 from effectlog.store.postgres.standby import has_standby, noticed
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-
-    from effectlog.store.postgres.connection import Querying
-    from effectlog.store.postgres.pool import Pool
 
 T = TypeVar("T")
 logger = logging.getLogger("effectlog")

@@ -9,24 +9,21 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from effectlog._base.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.batch import LEASE_CLOCK
+from effectlog.store.rows import EffectRow, RunRow
 from effectlog.store.rules.execute import execute, needs
 from effectlog.store.rules.rate_limits import batch_at_once
 from effectlog.store.sql.row_mapping import COLUMNS, effect_completion, effect_insert
 from effectlog.store.sql.statements import columns_in
 from effectlog.store.working_set import RowsNeeded, WorkingSet
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from effectlog.store.rows import EffectRow, RunRow
 
 LIMIT = 10_000
 """The maximum number of cached runs. Evicting a run only costs extra round trips."""

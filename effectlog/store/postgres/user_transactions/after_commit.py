@@ -12,16 +12,13 @@ import contextvars
 import os
 import time
 import weakref
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from effectlog.store.caller_transactions import in_postgres_transaction
 from effectlog.store.postgres.news import News, merged
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog.store.sql.statements import Fetch
+from effectlog.store.sql.statements import Fetch
 
 _SHORTEST_PAUSE, _LONGEST_PAUSE = 0.001, 0.05
 """Seconds between looks at the connections. In between, it is a tenth of the youngest transaction's age."""

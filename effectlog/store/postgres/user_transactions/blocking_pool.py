@@ -8,39 +8,34 @@ row factory or adapters never reach the next effect, and a reference that it kee
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import math
 import os
 import threading
 import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar
+from weakref import WeakSet
 
 import psycopg
 from psycopg import pq
+from psycopg.abc import PQGen
+from psycopg.pq.abc import PGconn
 from psycopg.rows import tuple_row
 
 from effectlog._base.internals.forks import abandoned_in_child
 from effectlog.errors import StoreClosed
 from effectlog.store.caller_transactions import transaction_control_error
 from effectlog.store.postgres.address import CONNECT_TIMEOUT
-from effectlog.store.postgres.connection import EFFECT_APPLICATION, IDLE_LIFETIME
+from effectlog.store.postgres.connection import EFFECT_APPLICATION, IDLE_LIFETIME, TimeoutCounter
 from effectlog.store.postgres.driver_errors import is_crowded
 from effectlog.store.postgres.pipeline import is_alive, libpq_options
 from effectlog.store.postgres.pool import exhausted
 from effectlog.store.postgres.standby import STANDBY_WAIT, WaitCancelledError
 from effectlog.store.postgres.user_transactions.effect_transactions import LONGEST
-
-if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-    from weakref import WeakSet
-
-    from psycopg.abc import PQGen
-    from psycopg.pq.abc import PGconn
-
-    from effectlog.store.postgres.connection import TimeoutCounter
-    from effectlog.store.postgres_url import PostgresUrl
+from effectlog.store.postgres_url import PostgresUrl
 
 T = TypeVar("T")
 

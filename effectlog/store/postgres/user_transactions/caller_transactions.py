@@ -10,26 +10,23 @@ import asyncio
 import inspect
 import secrets
 import time
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
+from typing import Any, Protocol
 
 from effectlog.errors import ConfigurationError, EffectLogError, StoreError
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import driver_connection, is_stale, no_connection, no_transaction
 from effectlog.store.postgres.batch import Batch, BlockedError, SetAside, apply_batch
+from effectlog.store.postgres.connection import Querying
 from effectlog.store.postgres.database_identity import Database, which_database
 from effectlog.store.postgres.driver_errors import TRANSACTION_ABORTED, LostRaceError, sqlstate, translated
 from effectlog.store.postgres.standby import has_standby
+from effectlog.store.postgres.user_transactions.after_commit import AfterCommit
+from effectlog.store.postgres_url import PostgresUrl
 from effectlog.store.rules.execute import execute, needs
 from effectlog.store.sql.row_mapping import COLUMNS, key_from
 from effectlog.store.sql.transaction import check_commands
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-    from concurrent.futures import Future
-
-    from effectlog.store.postgres.connection import Querying
-    from effectlog.store.postgres.user_transactions.after_commit import AfterCommit
-    from effectlog.store.postgres_url import PostgresUrl
 
 _TRIES = 20
 _PAUSE = 0.01

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from typing import Any, Protocol, cast
 
 import asyncpg  # type: ignore[import-untyped]
 
@@ -16,15 +18,10 @@ from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store.caller_transactions import EndedByItselfError, without_waiting
 from effectlog.store.postgres.connection import abandon, time_limit
 from effectlog.store.postgres.driver_errors import is_lost, translated
+from effectlog.store.postgres.pool import Pool
 from effectlog.store.postgres.standby import noticed
 from effectlog.store.postgres.user_transactions.caller_transactions import borrow
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-    from contextlib import AbstractAsyncContextManager, AbstractContextManager
-
-    from effectlog.store.postgres.pool import Pool
-    from effectlog.store.postgres_url import PostgresUrl
+from effectlog.store.postgres_url import PostgresUrl
 
 LONGEST = 600.0
 """Seconds after which an effect's transaction times out and its connection is closed."""

@@ -4,6 +4,7 @@ and what the others were sending is sent again."""
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from operator import add
 from typing import TYPE_CHECKING, Annotated, Any, TypedDict
 
@@ -26,14 +27,10 @@ from support.side_by_side import (
     until,
 )
 
-from effectlog import current_attempt, durable_task, effect
+from effectlog import EffectLog, QuestionRecord, current_attempt, durable_task, effect
 from effectlog.testing import run_matrix
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog import EffectLog, QuestionRecord
-
     Asked = Callable[..., Awaitable[list[QuestionRecord]]]
 
 CALLS = ["mail ann", "pay bob", "pay eve"]

@@ -7,8 +7,10 @@ import asyncio
 import contextlib
 import threading
 import time
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import anyio
@@ -37,8 +39,10 @@ from effectlog import (
     Applied,
     EffectLog,
     EffectRejected,
+    QuestionRecord,
     Retry,
     RunFailed,
+    RunRecord,
     Unknown,
     current_attempt,
     current_log,
@@ -47,11 +51,6 @@ from effectlog import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-    from pathlib import Path
-
-    from effectlog import QuestionRecord, RunRecord
-
     Asked = Callable[..., Awaitable[list[QuestionRecord]]]
     Reached = Callable[..., Awaitable[RunRecord]]
 

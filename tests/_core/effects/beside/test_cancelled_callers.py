@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 import anyio
@@ -22,13 +23,18 @@ from support.side_by_side import (
     until,
 )
 
-from effectlog import Destination, EffectLog, RunFailed, SlowDown, current_attempt, durable_task, effect
+from effectlog import (
+    Destination,
+    EffectLog,
+    RunFailed,
+    RunRecord,
+    SlowDown,
+    current_attempt,
+    durable_task,
+    effect,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog import RunRecord
-
     Reached = Callable[..., Awaitable[RunRecord]]
 
 

@@ -4,16 +4,14 @@ twice, without an approval, or never."""
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable
+from typing import Any
 
 import pytest
 from support.side_by_side import AGAIN, WAYS, loses_answer, mail, makes, pay, requests, wire
 
 from effectlog import durable_task, effect
 from effectlog.testing import run_matrix
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
 
 pytestmark = pytest.mark.slow
 CRASH = ("crash",)

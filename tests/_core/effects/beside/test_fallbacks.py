@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
@@ -26,15 +27,22 @@ from support.side_by_side import (
     until,
 )
 
-from effectlog import Applied, EffectLog, Unknown, current_attempt, current_log, durable_task, effect
+from effectlog import (
+    Applied,
+    EffectLog,
+    QuestionRecord,
+    Run,
+    RunRecord,
+    Unknown,
+    current_attempt,
+    current_log,
+    durable_task,
+    effect,
+)
 from effectlog.store.from_url import resolve_store
 from effectlog.testing.crash_points import Boundary, stopping
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog import QuestionRecord, Run, RunRecord
-
     Asked = Callable[..., Awaitable[list[QuestionRecord]]]
     Reached = Callable[..., Awaitable[RunRecord]]
 

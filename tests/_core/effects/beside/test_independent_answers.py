@@ -4,19 +4,16 @@ with it."""
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 import pytest
 from support import side_by_side as shop
 from support.side_by_side import SOON, WAYS, keep_back, makes, questions, requests, until
 
-from effectlog import RunHeld, durable_task, effect
+from effectlog import EffectLog, QuestionRecord, RunHeld, RunRecord, durable_task, effect
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog import EffectLog, QuestionRecord, RunRecord
-
     Asked = Callable[..., Awaitable[list[QuestionRecord]]]
     Reached = Callable[..., Awaitable[RunRecord]]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 import asyncpg
@@ -24,13 +25,9 @@ from support.side_by_side import (
     until,
 )
 
-from effectlog import EffectLog, current_attempt, current_transaction, durable_task, effect
+from effectlog import EffectLog, QuestionRecord, current_attempt, current_transaction, durable_task, effect
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
-
-    from effectlog import QuestionRecord
-
     Asked = Callable[..., Awaitable[list[QuestionRecord]]]
 
 

@@ -8,6 +8,7 @@ import contextlib
 import random
 import threading
 from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
@@ -28,16 +29,23 @@ from support.side_by_side import (
     until,
 )
 
-from effectlog import ActionRefused, Applied, EffectLog, Retry, RunHeld, current_attempt, durable_task, effect
+from effectlog import (
+    ActionRefused,
+    Applied,
+    EffectLog,
+    QuestionRecord,
+    Retry,
+    Run,
+    RunHeld,
+    RunRecord,
+    current_attempt,
+    durable_task,
+    effect,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
-
-    from effectlog import QuestionRecord, RunRecord
-
     Asked = Callable[..., Awaitable[list[QuestionRecord]]]
     Reached = Callable[..., Awaitable[RunRecord]]
-    from effectlog import Run
 
 
 @durable_task(name="so many at a time", retry=AGAIN)

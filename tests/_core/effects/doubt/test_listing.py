@@ -6,18 +6,23 @@ import asyncio
 import time
 import timeit
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.platforms import QUOTE
 from support.terminal import Terminal
 
-from effectlog import ConfigurationError, Destination, EffectLog, Retry, durable_task, effect
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from effectlog import DoubtRecord, Run
+from effectlog import (
+    ConfigurationError,
+    Destination,
+    DoubtRecord,
+    EffectLog,
+    Retry,
+    Run,
+    durable_task,
+    effect,
+)
 
 BANK = Destination("bank/v2", account="live", look_up="search for the reference", retention=3600)
 OTHER = BANK.replace(account="test")

@@ -7,7 +7,8 @@ import re
 import sqlite3
 import time
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import psycopg
 import pytest
@@ -17,9 +18,6 @@ from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.rows import FIRST_PLACE
 from effectlog.store.sql.statements import statements
 from effectlog.store.sqlite.store import SqliteStore
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 MANY = [20_000, pytest.param(1_000_000, marks=[pytest.mark.long, pytest.mark.timed])]
 DOUBTS = 300

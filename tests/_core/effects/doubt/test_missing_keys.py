@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import uuid
 import warnings
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator
+from typing import Any
 
 import httpx
 import pytest
@@ -22,9 +23,6 @@ from effectlog import (
 )
 from effectlog.clients.httpx import EffectKeyAuth
 from effectlog.testing import crash_matrix
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
 
 BANK = Destination("bank", key_field="Idempotency-Key", settle=0)
 

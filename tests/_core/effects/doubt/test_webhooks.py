@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 import pytest
@@ -17,6 +18,8 @@ from effectlog import (
     NotApplied,
     NotInDoubt,
     Retry,
+    Run,
+    RunRecord,
     Unknown,
     durable_task,
     effect,
@@ -24,10 +27,6 @@ from effectlog import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog import Run, RunRecord
-
     Until = Callable[..., Awaitable[RunRecord]]
 
 sent: list[str] = []

@@ -6,7 +6,8 @@ import asyncio
 import os
 import signal
 import sys
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from typing import Any
 
 import killed_process
 import psycopg
@@ -19,9 +20,6 @@ from support.postgres_commands import psql
 from effectlog import EffectLog, RunFailed, StoreError
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.postgres.user_transactions import blocking_pool
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 SESSIONS = (
     "FROM pg_stat_activity WHERE application_name = 'effectlog effect' AND datname = current_database()"

@@ -5,7 +5,8 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from typing import Any
 
 import asyncpg
 import pytest
@@ -40,9 +41,6 @@ from effectlog.store.postgres.user_transactions.effect_transactions import (
     OpenTransaction as PostgresTransaction,
 )
 from effectlog.store.sqlite.transaction import OpenTransaction as SqliteTransaction
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 class BrokenError(Exception):

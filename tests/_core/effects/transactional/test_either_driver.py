@@ -6,7 +6,8 @@ import asyncio
 import contextlib
 import inspect
 import math
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
 import psycopg
 import pytest
@@ -14,17 +15,21 @@ from support.orders import books, is_awaited, orders
 from support.postgres_commands import psql
 from support.proxy import Proxy
 
-from effectlog import EffectLog, Retry, RunFailed, RunHeld, current_transaction, durable_task, effect
+from effectlog import (
+    EffectLog,
+    Retry,
+    RunFailed,
+    RunHeld,
+    RunRecord,
+    current_transaction,
+    durable_task,
+    effect,
+)
 from effectlog.store.caller_transactions import without_waiting
 from effectlog.store.postgres.batch import BlockedError, apply_batch
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.postgres.user_transactions import caller_transactions
 from effectlog.testing import run_matrix
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from effectlog import RunRecord
 
 INSERT = "INSERT INTO orders VALUES ('a', 1)"
 SESSIONS = (

@@ -6,7 +6,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import signal
-from typing import TYPE_CHECKING, Any
+import sqlite3
+from collections.abc import Coroutine, Iterator
+from typing import Any
 
 import asyncpg
 import pytest
@@ -14,10 +16,6 @@ from support.orders import order, orders, set_hook
 from support.postgres_server import Server
 
 from effectlog import EffectLog, EffectState, Retry, RunFailed, current_transaction, durable_task, effect
-
-if TYPE_CHECKING:
-    import sqlite3
-    from collections.abc import Coroutine, Iterator
 
 
 @pytest.fixture(scope="module")

@@ -9,8 +9,10 @@ import asyncio
 import contextlib
 import sys
 import threading
+from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -28,12 +30,7 @@ from effectlog import (
 from effectlog._core.attempt import concurrent_work
 from effectlog._core.worker import execute_attempt
 from effectlog.store.sqlite import SqliteStore
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
-    from pathlib import Path
-
-    from effectlog.testing import MovableClock
+from effectlog.testing import MovableClock
 
 LONG = 1.1
 """Seconds that park a run, where nothing keeps it."""

@@ -8,7 +8,8 @@ import gc
 import statistics
 import time
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.forked import outcome
@@ -19,12 +20,8 @@ from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.worker.claim_loop import ClaimLoop
 from effectlog.store import commands as c
 from effectlog.store.from_url import resolve_store
+from effectlog.store.protocol import Store
 from effectlog.store.rows import NewRun
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from effectlog.store.protocol import Store
 
 SOON = 1.5
 """Seconds that park a run."""

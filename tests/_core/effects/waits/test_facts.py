@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import itertools
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 
 from effectlog import ConfigurationError, EffectLog, Retry, RunFailed, durable_task, effect, fact
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 counter = itertools.count()
 

@@ -8,8 +8,9 @@ import contextlib
 import os
 import random
 import signal as signals
+from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import psutil
 import pytest
@@ -18,7 +19,7 @@ from support.crash_harness import is_locked
 from support.forked import prepared
 from wait_app import delivered, follow_up, store_at
 
-from effectlog import EffectLog, MarkKind
+from effectlog import EffectLog, MarkKind, Run, RunRecord
 from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.store.from_url import resolve_store
@@ -26,11 +27,6 @@ from effectlog.store.postgres import schema as postgres_throw_away
 from effectlog.store.sqlite import database_file as sqlite_throw_away
 from effectlog.testing.conformance.bench import Bench
 from effectlog.testing.crash_points import Boundary
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog import Run, RunRecord
 
 NAP = 1.2
 """Seconds of the sleep, and of the deadline after it."""

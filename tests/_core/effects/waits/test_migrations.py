@@ -5,7 +5,8 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import asyncpg
 import pytest
@@ -15,9 +16,6 @@ from effectlog import EffectLog, RunState, StoreRefused, current_log, durable_ta
 from effectlog.store.postgres import PostgresStore
 from effectlog.store.sql.statements import migrations
 from effectlog.store.sqlite import SqliteStore
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 BEFORE = 102
 """The schema before there were waits."""

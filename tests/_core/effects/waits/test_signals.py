@@ -6,9 +6,11 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import time
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -31,12 +33,7 @@ from effectlog import (
     signal,
 )
 from effectlog.store.sqlite import SqliteStore
-
-if TYPE_CHECKING:
-    from contextlib import AbstractAsyncContextManager
-    from pathlib import Path
-
-    from effectlog.testing import MovableClock
+from effectlog.testing import MovableClock
 
 LONG = 1.2
 seen: list[str] = []

@@ -9,7 +9,8 @@ import threading
 import time
 import warnings
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -32,11 +33,7 @@ from effectlog import (
     sleep_until,
 )
 from effectlog.store.sqlite import SqliteStore, database_file
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from effectlog.testing import MovableClock
+from effectlog.testing import MovableClock
 
 LONG = 1.2
 """Seconds that park a run, and no more than a test can wait for."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
@@ -16,10 +17,12 @@ from effectlog import (
     ConfigurationError,
     EffectLog,
     EffectRejected,
+    QuestionRecord,
     Retry,
     RunFailed,
     RunHeld,
     RunNotFound,
+    RunRecord,
     current_attempt,
     durable_task,
     effect,
@@ -29,10 +32,6 @@ from effectlog._core.features.approvals.answers import open_questions
 from effectlog.log import current_log
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog import QuestionRecord, RunRecord
-
     Asked = Callable[..., Awaitable[list[QuestionRecord]]]
     Reached = Callable[..., Awaitable[RunRecord]]
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -21,8 +22,11 @@ from effectlog import (
     EffectLog,
     EffectRejected,
     NotInDoubt,
+    QuestionRecord,
     Retry,
+    Run,
     RunFailed,
+    RunRecord,
     durable_task,
     effect,
 )
@@ -31,10 +35,6 @@ from effectlog.store.from_url import resolve_store
 from effectlog.testing.crash_points import Boundary, stopping
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-
-    from effectlog import QuestionRecord, Run, RunRecord
-
     Asked = Callable[..., Awaitable[list[QuestionRecord]]]
     Reached = Callable[..., Awaitable[RunRecord]]
 

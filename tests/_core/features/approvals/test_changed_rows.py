@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
 
 import pytest
 from sqlmodel import Field, Session, SQLModel, create_engine
 
-from effectlog import EffectLog, Retry, durable_task, effect
+from effectlog import EffectLog, QuestionRecord, Retry, Run, RunRecord, durable_task, effect
 from effectlog.codec import register
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
-
-    from effectlog import QuestionRecord, Run, RunRecord
 
 pytestmark = pytest.mark.framework
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import multiprocessing
 import signal as signals
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
@@ -20,7 +21,10 @@ from effectlog import (
     ActionRefused,
     EffectLog,
     EffectRejected,
+    QuestionRecord,
     Retry,
+    Run,
+    RunRecord,
     RunState,
     durable_task,
     effect,
@@ -31,10 +35,6 @@ from effectlog.testing.crash_points import Boundary, stopping
 from effectlog.testing.destinations import CountingDestination
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-
-    from effectlog import QuestionRecord, Run, RunRecord
-
     Asked = Callable[..., Awaitable[list[QuestionRecord]]]
     Reached = Callable[..., Awaitable[RunRecord]]
 

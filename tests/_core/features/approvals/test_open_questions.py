@@ -6,20 +6,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 import anyio
 import pytest
 from asgiref.sync import async_to_sync
 
-from effectlog import durable_task, effect
+from effectlog import EffectLog, RunRecord, durable_task, effect
 from effectlog._core.attempt import concurrent_work
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from effectlog import EffectLog, RunRecord
-
     Reached = Callable[..., Awaitable[RunRecord]]
 
 sent: list[str] = []

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -25,9 +26,6 @@ from effectlog import (
     sleep,
 )
 from effectlog._core.runs.run import failed_runs
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 LONG = 1.2
 sent: list[str] = []

@@ -4,21 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from datetime import timedelta
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
-from effectlog import EffectLog, Retry, RunFailed, RunState, current_log, durable_task
+from effectlog import EffectLog, Retry, Run, RunFailed, RunState, current_log, durable_task
 from effectlog._core.features.children import wait
 from effectlog._core.worker import execute_attempt
 from effectlog._tools.doctor.examination import examine
 from effectlog.cli.main import command_line
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from effectlog import Run
 
 
 @durable_task(name="waits.for.another", retry=Retry(max_attempts=1))

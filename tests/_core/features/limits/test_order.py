@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from datetime import datetime
+from typing import Any
 
 import pytest
 from support.on_each_store import log, reached, store
@@ -15,9 +16,6 @@ from effectlog._core.decorators.task import spec_of
 from effectlog._core.features.undo.task import undo_task
 from effectlog.store import commands as c
 from effectlog.store.rules.rate_limits import AGAIN, NEW
-
-if TYPE_CHECKING:
-    from datetime import datetime
 
 __all__ = ["log", "store"]
 pytestmark = pytest.mark.usefixtures("own_schedules")

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.dict_store import DictStore
@@ -27,11 +28,7 @@ from effectlog._core.features.limits import outages, slots
 from effectlog._core.features.limits.upkeep import tidy_limits
 from effectlog.store import commands as c
 from effectlog.store.sqlite import SqliteStore
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from effectlog.testing import MovableClock
+from effectlog.testing import MovableClock
 
 BANK = Destination("bank with outages", pause_after=3)
 ONCE = Retry(max_attempts=1)

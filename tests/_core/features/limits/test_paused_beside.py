@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.new_store import new_store
@@ -14,11 +15,7 @@ from effectlog import Destination, EffectLog, Retry, durable_task, effect
 from effectlog._core.attempt import concurrent_work
 from effectlog.store import commands as c
 from effectlog.store.sqlite import SqliteStore
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from effectlog.testing import MovableClock
+from effectlog.testing import MovableClock
 
 BANK, POST = Destination("bank beside"), Destination("post beside")
 sent: list[str] = []

@@ -7,7 +7,8 @@ import itertools
 import time
 from contextlib import suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.failing_store import FailingStore, holds
@@ -26,9 +27,6 @@ from effectlog import (
     effect,
 )
 from effectlog.destinations import STRIPE
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 ONCE = Retry(max_attempts=1)
 sent: list[tuple[str, float]] = []

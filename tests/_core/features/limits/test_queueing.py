@@ -8,7 +8,7 @@ from __future__ import annotations
 import heapq
 import itertools
 import random
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 import pytest
 from rate_app import most_within
@@ -16,9 +16,6 @@ from rate_app import most_within
 from effectlog.store import commands as c
 from effectlog.store.rules.rate_limits import count, dealt_at, note_outage, put_last_places, slow_down
 from effectlog.store.working_set import WorkingSet
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 RATE, BURST = 100, 20
 LIMIT = c.Limit("api", 1 / RATE, BURST, since=1.0)

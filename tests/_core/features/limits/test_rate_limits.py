@@ -9,16 +9,14 @@ import asyncio
 import multiprocessing
 import os
 import signal
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
 
 import pytest
 import rate_app
 
 from effectlog import EffectLog
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 processes = multiprocessing.get_context("spawn")
 MOST = rate_app.RATE.count + rate_app.RATE.burst

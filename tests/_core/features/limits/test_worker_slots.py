@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.terminal import Terminal
@@ -19,13 +21,8 @@ from effectlog import (
     durable_task,
     effect,
 )
+from effectlog.store import commands as c
 from effectlog.store.sqlite import SqliteStore
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from pathlib import Path
-
-    from effectlog.store import commands as c
 
 SLOW = Destination("slow", account="live", rate=Rate(1, per=30))
 """No second request is due before the test is over."""

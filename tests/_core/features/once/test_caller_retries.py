@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import uuid
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable
+from typing import Any
 
 import pytest
 from support.on_each_store import reached
@@ -30,9 +31,6 @@ from effectlog import (
 from effectlog._core.runs.request_deadline import RequestDeadline
 from effectlog.store import commands as c
 from effectlog.testing import crash_matrix
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
 
 sent: list[str] = []
 errors: list[Exception] = []

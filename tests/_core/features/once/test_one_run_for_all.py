@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.on_each_store import asked, reached
@@ -25,9 +26,6 @@ from effectlog import (
     signal,
 )
 from effectlog._core.runs.run import is_caused_by
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 ONE_TRY = Retry(max_attempts=1)
 sent: list[str] = []

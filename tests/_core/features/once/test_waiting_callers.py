@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from support.on_each_store import asked, reached
@@ -12,6 +12,7 @@ from support.on_each_store import asked, reached
 from effectlog import (
     EffectLog,
     Retry,
+    Run,
     RunFailed,
     current_attempt,
     current_log,
@@ -19,9 +20,6 @@ from effectlog import (
     effect,
     signal,
 )
-
-if TYPE_CHECKING:
-    from effectlog import Run
 
 ONE_TRY = Retry(max_attempts=1)
 sent: list[str] = []

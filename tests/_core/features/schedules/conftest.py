@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from collections.abc import AsyncIterator
+from datetime import datetime
+from pathlib import Path
+from typing import Any
 
 import pytest
 
-from effectlog import EffectLog
+from effectlog import EffectLog, RunState, ScheduleRecord, Task
 from effectlog.store.sqlite import SqliteStore
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-    from datetime import datetime
-    from pathlib import Path
-
-    from effectlog import RunState, ScheduleRecord, Task
-    from effectlog.testing import MovableClock
+from effectlog.testing import MovableClock
 
 
 class Days:

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import logging
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
+from _core.features.schedules.conftest import Days
 
 from effectlog import RunState, durable_task, effect
-
-if TYPE_CHECKING:
-    from _core.features.schedules.conftest import Days
 
 PARIS = ZoneInfo("Europe/Paris")
 ran: list[datetime] = []

@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 import multiprocessing
 import signal
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 import tick_app
 
 from effectlog import EffectLog
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 processes = multiprocessing.get_context("spawn")
 

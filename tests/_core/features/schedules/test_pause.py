@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import json
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
+from _core.features.schedules.conftest import Days
 from support.terminal import Terminal
 
 from effectlog import ConfigurationError, EffectLog, durable_task
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from _core.features.schedules.conftest import Days
 
 ran: list[datetime] = []
 

@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from support.forked import outcome
@@ -29,10 +29,7 @@ from effectlog import (
     signal,
 )
 from effectlog.testing.crash_points import Boundary, kill_this_process, stopping
-from effectlog.testing.crash_rounds import File
-
-if TYPE_CHECKING:
-    from effectlog.testing.crash_rounds import Place
+from effectlog.testing.crash_rounds import File, Place
 
 pytestmark = pytest.mark.filterwarnings("ignore::effectlog.EffectLogWarning")
 

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import gc
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.on_each_store import asked, reached
 
 from effectlog import ConfigurationError, EffectLog, Retry, RunFailed, durable_task, effect
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 got: list[Any] = []
 

@@ -7,7 +7,8 @@ import contextlib
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support.dict_store import Database, DictStore
@@ -23,6 +24,7 @@ from effectlog import (
     NotApplied,
     Rate,
     Retry,
+    Run,
     RunFailed,
     RunHeld,
     current_attempt,
@@ -35,11 +37,6 @@ from effectlog import (
 from effectlog.codec import JsonCodec
 from effectlog.store.sqlite import SqliteStore
 from effectlog.testing import MovableClock
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from effectlog import Run
 
 ONE_TRY = Retry(max_attempts=1, delay=0)
 done: list[str] = []

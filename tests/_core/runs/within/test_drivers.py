@@ -13,8 +13,9 @@ import shutil
 import sqlite3
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import aiosqlite
 import psycopg
@@ -26,9 +27,6 @@ from support.callers import alchemy_url, django_connection
 from support.orders import is_postgres, ship
 
 from effectlog import ConfigurationError, EffectLog
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 def drivers_cursor(url: str) -> contextlib.AbstractContextManager[Any]:

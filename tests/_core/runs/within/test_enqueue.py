@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import sqlite3
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import aiosqlite
 import pytest
@@ -21,9 +22,6 @@ from effectlog import (
     durable_task,
 )
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 def kind(store_url: str) -> str:

@@ -7,7 +7,8 @@ import asyncio
 import contextlib
 import signal
 import uuid
-from typing import TYPE_CHECKING, Any
+from collections.abc import AsyncIterator
+from typing import Any
 from urllib.parse import urlsplit
 
 import asyncpg
@@ -17,9 +18,6 @@ from support.orders import ship
 from support.postgres_server import Server, database_url
 
 from effectlog import ConfigurationError, EffectLog
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
 
 ORDERS = "CREATE TABLE orders (id TEXT, cents BIGINT)"
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-from typing import TYPE_CHECKING
 
 import asyncpg
 import pytest
@@ -16,9 +15,7 @@ from effectlog import EffectLog, current_transaction, durable_task, effect
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.protocol import RunFilter
-
-if TYPE_CHECKING:
-    from effectlog.store.rows import NewRun
+from effectlog.store.rows import NewRun
 
 
 async def _warm(store: PostgresStore) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -12,12 +13,10 @@ from support.ways import stored_at_once
 
 from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
+from effectlog.store.rows import LimitRow
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from effectlog.store.postgres.store import PostgresStore
-    from effectlog.store.rows import LimitRow
 
     OpenStore = Callable[..., Awaitable[PostgresStore]]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -16,8 +17,6 @@ from effectlog import EffectLog, StoreError
 from effectlog.store.postgres.own_writes.durable_commit import KEEPS_A_RUN
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from effectlog.store.postgres.connection import Connection
     from effectlog.store.postgres.store import PostgresStore
 

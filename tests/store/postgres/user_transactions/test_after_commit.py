@@ -9,9 +9,10 @@ import os
 import sys
 import time
 import weakref
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import asyncpg
 import psycopg
@@ -29,9 +30,6 @@ from effectlog.store.postgres.news import CHANGED
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.postgres.user_transactions import after_commit
 from effectlog.store.protocol import RunFilter
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
 
 __all__ = ["postgres"]
 

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.attempt import Attempt
 
 LOOK = 0.5
 """Seconds that pass for a call at rest from one look to the next."""

@@ -3,13 +3,12 @@ nothing."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from store.rules.exploration.ledger import Rows
 
 from effectlog._base.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from store.rules.exploration.ledger import Rows
 
 
 def done_as_asked(before: Rows, command: Any, outcome: Any, after: Rows) -> str:

@@ -12,8 +12,10 @@ import signal
 import sys
 import time
 from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from types import CodeType, FrameType
+from typing import Any, NamedTuple
 
 from store.rules.exploration.ledger import outcome_key, perform_on
 from store.rules.exploration.mutable import MUTABLE
@@ -21,10 +23,6 @@ from store.rules.exploration.mutants import Mutant, mutants_of, name_of
 from store.rules.exploration.scopes import DEFAULT, OPEN, QUICK
 from store.rules.exploration.search import Search
 from store.rules.exploration.survivors import why_it_survives
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-    from types import CodeType, FrameType
 
 CONFUSED = "the production code raises"
 FAR = 4_000

@@ -12,13 +12,11 @@ import ast
 import contextlib
 import inspect
 from collections import Counter
+from collections.abc import Callable, Container, Iterator
 from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterator
-    from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, NamedTuple
 
 _TURNED: dict[type[ast.cmpop], type[ast.cmpop]] = {
     ast.Eq: ast.NotEq,

@@ -13,11 +13,12 @@ import logging
 import math
 import threading
 import time
+from collections.abc import Iterator
 from datetime import timedelta
 from functools import cache, partial
 from itertools import count
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import astuple, replace
 from store.rules.exploration.beside import Beside
@@ -86,12 +87,8 @@ from effectlog._core.worker.takeover import expire
 from effectlog.codec import JsonCodec
 from effectlog.destinations import responses as _responses  # noqa: F401 - else it is loaded within a step
 from effectlog.errors import EffectLogControl, StoreError
+from effectlog.store import commands as c
 from effectlog.store.rows import EffectRow, RunRow, StoredRun
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from effectlog.store import commands as c
 
 SETTLE = 1000.0
 HORIZON = 1_000_000.0

@@ -6,8 +6,9 @@ The production rules and upkeep change the row. What must hold is kept beside it
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import astuple, replace
 
@@ -18,9 +19,6 @@ from effectlog.store.rows import LimitRow
 from effectlog.store.rules import holds_and_waits, rate_limits
 from effectlog.store.rules.execute import execute
 from effectlog.store.working_set import WorkingSet
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 BANK = "bank"
 _DEAL = c.DealPlaces(BANK, resumed=True)

@@ -7,7 +7,8 @@ hundreds of runs, and several of the same run where no time passes between them.
 from __future__ import annotations
 
 import random
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, NamedTuple
 
 from msgspec.structs import astuple, replace
 from store.rules.exploration.ledger import (
@@ -28,20 +29,14 @@ from store.rules.exploration.ledger import (
     plain,
     timeless,
 )
+from store.rules.exploration.search import Search
 
 from effectlog._base.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
-from effectlog.store.rows import MarkRow, NewRun
+from effectlog.store.rows import MarkRow, NewRun, StoredRun
 from effectlog.store.rules.approvals import id_of
 from effectlog.store.rules.holds_and_waits import FOREVER
 from effectlog.store.rules.undo import child_key
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable
-
-    from store.rules.exploration.search import Search
-
-    from effectlog.store.rows import StoredRun
 
 DEAD_LETTER = (("a dead letter's", "on_dead run"),)
 LONG = 100_000.0

@@ -6,23 +6,32 @@ Each question depends on few parts of a world and is asked once for those parts.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 from store.rules.exploration.ledger import BY_OPERATOR, IDENTITY, KEY, RUN, claim_by, owner_name
 from store.rules.exploration.owners import AS_BEFORE, OTHERWISE, SETTLE, SIGNAL
 from store.rules.exploration.safety import was_refused
 from store.rules.exploration.undo_runs import keys_undone
-from store.rules.exploration.world import ACCEPTED, ANSWERED, BROKEN, FLYING, MADE, OVER, READY, VANISHED
+from store.rules.exploration.world import (
+    ACCEPTED,
+    ANSWERED,
+    BROKEN,
+    FLYING,
+    MADE,
+    OVER,
+    READY,
+    VANISHED,
+    Facts,
+    Game,
+    World,
+)
 
 from effectlog._base.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
 from effectlog._core.attempt.stop import Over
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
 from effectlog.store.rules.approvals import id_of, question_of
-
-if TYPE_CHECKING:
-    from store.rules.exploration.world import Facts, Game, World
 
 _STEPS = 80
 _LOOKS = 6

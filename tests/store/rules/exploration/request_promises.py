@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
+from store.rules.exploration.ledger import Rows
 
 from effectlog._base.model import AttemptOutcome, EffectState
 from effectlog.store import commands as c
+from effectlog.store.rows import EffectRow
 from effectlog.store.rules.late_outcomes import late_outcome_of
-
-if TYPE_CHECKING:
-    from store.rules.exploration.ledger import Rows
-
-    from effectlog.store.rows import EffectRow
-
 
 _GIVEN_AWAY = (AttemptOutcome.RELEASED, AttemptOutcome.CANCELLED, AttemptOutcome.HELD, AttemptOutcome.WAITED)
 """How an attempt ends that gives its run away: what comes of it afterwards is late."""

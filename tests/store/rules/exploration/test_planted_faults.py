@@ -7,18 +7,14 @@ things.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import pytest
 from store.rules.exploration.hunt import FAR, caught_in, mutants_named
 from store.rules.exploration.mutable import MUTABLE
+from store.rules.exploration.mutants import Mutant
 from store.rules.exploration.planted import AGAINST_UNDO, PLANTED
 from store.rules.exploration.scopes import QUICK
 from store.rules.exploration.survivors import excused
 from store.rules.exploration.world import Game
-
-if TYPE_CHECKING:
-    from store.rules.exploration.mutants import Mutant
 
 
 def test_what_may_survive_is_still_there() -> None:

@@ -9,8 +9,10 @@ from __future__ import annotations
 import random
 import sqlite3
 import time
+from collections.abc import Awaitable, Callable
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import asyncpg
 import pytest
@@ -25,10 +27,6 @@ from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing.clock import MovableClock
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-    from pathlib import Path
 
 _RECORDS = (c.Claim, c.StartEffect, c.FinishEffect, c.EndAttempt)
 _MOSTLY = 0.9

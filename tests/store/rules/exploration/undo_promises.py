@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from store.rules.exploration.ledger import Rows
 
 from effectlog._base.model import Policy, RunState
 from effectlog.store import commands as c
-
-if TYPE_CHECKING:
-    from store.rules.exploration.ledger import Rows
 
 _UNDOABLE = (RunState.FAILED, RunState.CANCELLED)
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import json
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from msgspec.structs import replace
-from store.rules.exploration.ledger import CLOCK, KEY, RUN, Rows
+from store.rules.exploration.ledger import CLOCK, KEY, RUN, Ledger, Rows
 from store.rules.exploration.owners import FakeEngine, FakeOwner, standing_still
 
 from effectlog._base.model import EffectState, RunState
@@ -20,6 +20,7 @@ from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.lease import Lease
 from effectlog._core.context import place
 from effectlog._core.decorators.registry import declared_effects
+from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.effects.call import Call
 from effectlog._core.effects.dispatch import perform
 from effectlog._core.effects.recorded import Recorded
@@ -36,11 +37,6 @@ from effectlog.store.rows import AttemptRow, RunRow, StoredRun
 from effectlog.store.rules.execute import execute
 from effectlog.store.rules.undo import arguments_id
 from effectlog.store.working_set import WorkingSet
-
-if TYPE_CHECKING:
-    from store.rules.exploration.ledger import Ledger
-
-    from effectlog._core.decorators.spec import TaskSpec
 
 UNDO = "undo"
 """The id of the undo's run."""

@@ -8,7 +8,8 @@ and what an owner does next is asked of the production code.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Iterator
+from typing import Any, NamedTuple
 
 from store.rules.exploration.ledger import (
     BANK,
@@ -31,14 +32,10 @@ from store.rules.exploration.safety import check_edge, open_question
 from store.rules.exploration.undo_runs import UndoRuns, stored_cents
 
 from effectlog._base.model import EffectState, MarkKind, Policy, RunState
+from effectlog._core.attempt.attempt import Stop
 from effectlog._core.attempt.stop import Cancelled, Held, Lost, Over, Parked, Released, TimedOut
 from effectlog.store import commands as c
 from effectlog.store.rules.approvals import id_of, question_of, verdict_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from effectlog._core.attempt.attempt import Stop
 
 # What became of a request.
 STARTED, READY, FLYING, ACCEPTED, VANISHED, NEVER_MADE = range(6)
