@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from functools import partial
 from typing import Any
 
 from effectlog._base.user_warnings import is_first_in_process, warn
@@ -42,7 +41,7 @@ def make(attempt: Attempt, call: EffectCall | WaitCall) -> Any:
             return run_blocking(attempt, perform(state))
         finally:
             _warn_if_blocking(attempt, call.spec.name, began, credit)
-    coroutine = run_async(attempt, partial(perform, state))
+    coroutine = run_async(attempt, lambda: perform(state))
     attempt.body.unawaited[id(call)] = (call.spec.name, coroutine)  # Removed when the coroutine is awaited.
     return coroutine
 
