@@ -2,12 +2,26 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 from support.hidden_keys import is_hidden
 
-from effectlog import EffectLog, Retry, RunFailed, SignalConflict, durable_task, effect, fact, signal, sleep
+from effectlog import (
+    EffectLog,
+    EffectLogWarning,
+    Retry,
+    RunFailed,
+    SignalConflict,
+    current_attempt,
+    durable_task,
+    effect,
+    fact,
+    signal,
+    sleep,
+    sleep_until,
+)
 from effectlog._base.printable import effect_command
 from effectlog.blocking import sleep as blocking_sleep
 
@@ -33,7 +47,13 @@ async def waits_inside() -> None:
 async def keyed_by_address() -> None: ...
 
 
+async def forgets(*waits: object) -> None: ...
+
+
 MISTAKES = {
+    "write 'await sleep": lambda: forgets(sleep(KEY, 3)),
+    "write 'await reply": lambda: forgets(reply(), sleep(KEY, 3)),
+    "1 to 512 characters": lambda: fact(KEY * 100, int),
     "a memory address": keyed_by_address,
     "its key must be": lambda: fact(f"{KEY}\0", int),
     "was used before": lambda: [fact(KEY, int), fact(KEY, int)],
@@ -56,6 +76,21 @@ async def test_the_error_of_a_mistake_hides_its_key(log: EffectLog, mistake: str
         await log.run(makes, mistake)
     assert mistake in failed.value.message
     assert is_hidden(KEY, failed.value.message)
+
+
+@durable_task(retry=Retry(delay=0))
+async def skips_its_marks() -> None:
+    if current_attempt().number == 1:
+        fact(KEY, int)
+        await sleep_until(KEY, datetime.now(UTC))
+        raise LookupError
+
+
+async def test_unused_timers_and_facts_hide_their_keys(log: EffectLog) -> None:
+    with pytest.warns(EffectLogWarning, match="did not ask") as warned:
+        await log.run(skips_its_marks)
+    assert str(warned[0].message).count(KEY) == 2
+    assert is_hidden(KEY, warned[0].message)
 
 
 async def test_a_refused_signal_hides_its_key(log: EffectLog) -> None:

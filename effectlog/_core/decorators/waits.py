@@ -88,8 +88,10 @@ def _checked_key(name: str, key: Any) -> str:
     """Return the label of a wait or fact for messages. Raise ConfigurationError if the key is invalid."""
     what = f"{name}({key!r})"
     if not isinstance(key, str) or not key or len(key) > MAX_KEY_LENGTH or not is_storable(key):
+        # ``without_keys`` finds a key only if its brackets are closed.
+        shown = f"{name}({key[:70]!r})" if isinstance(key, str) else what[:80]
         raise ConfigurationError(
-            f"{what[:80]}: its key must be a string of 1 to {MAX_KEY_LENGTH} characters that is unique "
+            f"{shown}: its key must be a string of 1 to {MAX_KEY_LENGTH} characters that is unique "
             "among the waits and facts of its run",
             limit="wait key",
         )
