@@ -2,6 +2,7 @@
 
 # Annotations are evaluated here: pydantic and ``get_type_hints`` would look for their names in ``effectlog``.
 
+import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -458,3 +459,10 @@ class RunRecord(RunSummary):
     result: Any
 
     __hash__ = RunSummary.__hash__  # Arguments and results can't be hashed.
+
+
+# The codec looks for a stored class in ``effectlog``, and triggers no lazy import. This stands last, so that
+# no other thread finds a class there while its module is incomplete.
+vars(sys.modules["effectlog"]).update(
+    {name: one for name, one in globals().items() if isinstance(one, type) and one.__module__ == "effectlog"}
+)

@@ -173,6 +173,10 @@ class FirstTime:
         mine = object()
         return self._seen.setdefault(mistake, mine) is mine
 
+    def is_past(self, *mistake: object) -> bool:
+        """Whether the mistake has been reported, so that a costly check for it can be skipped."""
+        return mistake in self._seen
+
 
 is_first_in_process = FirstTime()
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -30,8 +29,6 @@ def shown_in(module: str) -> Callable[[C], C]:
 
     def rename(cls: C) -> C:
         cls.__module__ = module
-        if module in sys.modules:  # The codec looks for a stored class there, and triggers no lazy import.
-            setattr(sys.modules[module], cls.__name__, cls)
         return cls
 
     return rename

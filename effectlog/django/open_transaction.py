@@ -172,9 +172,8 @@ class OpenTransaction:
         if here or (named and named.intersection(self._with_awaited(run_id))):
             self._release("waits for a lock that its caller's transaction holds")
         for attempt, connection in here:
-            if (
-                not attempt.calls.under_way
-            ):  # An effect would be left in doubt. It goes on once the lock is free.
+            # An active effect would be left in doubt. It goes on once the lock is free.
+            if not attempt.calls.under_way:
                 with suppress(Exception):
                     connection.cancel()
 

@@ -20,7 +20,7 @@ from effectlog import signal as awaits
 from effectlog._base.model import UNREADABLE_HERE
 from effectlog._base.printable import shell_word
 from effectlog._core.effects import replay
-from effectlog._core.worker import outcome as stop_reason
+from effectlog._core.worker import outcome as attempt_outcome
 from effectlog.codec import JsonCodec
 from effectlog.store.commands import EndAttempt
 
@@ -153,7 +153,7 @@ async def ships() -> str:
 @pytest.mark.paced
 async def test_it_is_named_with_its_class_and_tried_ever_less_often(stored, labels, monkeypatch):
     monkeypatch.setattr(replay, "_FIRST_PAUSE", 0.1)
-    monkeypatch.setattr(stop_reason, "GIVE_BACK_DELAY", 0.0)
+    monkeypatch.setattr(attempt_outcome, "GIVE_BACK_DELAY", 0.0)
     _made.append(labels.Label("A-1"))
     async with EffectLog(stored.store) as log:
         run = await log.enqueue(ships)

@@ -159,9 +159,8 @@ class Attempt:
         async def credit() -> float:
             return await self.lease.pause_credit_by_now() + self.resting.paused_seconds
 
-        return PauseAwareTimer(
-            seconds, callback, credit, self.lease.pause_credit + self.resting.paused_seconds
-        )
+        already = self.lease.pause_credit + self.resting.paused_seconds
+        return PauseAwareTimer(seconds, callback, credit, already)
 
     # --- calls ---------------------------------------------------------------------------------
 
@@ -253,7 +252,8 @@ class Attempt:
         if self.resting.paused:
             delay = min(delay, self.recheck_in)
         if self.resting.needs_person:
-            self.end(Held(why, look_up_in=delay if delay < math.inf else 0.0))
+            self.resting.look_up_in = delay if delay < math.inf else 0.0
+            self.end(Held(why))
         elif until < math.inf:
             self.end(Parked(why, wait=c.Wait(MarkKind.DOUBT, key, delay=delay)))
         else:

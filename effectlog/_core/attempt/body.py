@@ -1,8 +1,8 @@
 """Where an attempt's body runs, and what the body has started beside itself.
 
-The executor sets ``interrupt``, and the body's own task or thread sets ``runner``. The body's threads set the
-flags without a lock, because no flag is ever cleared. ``context.py`` has the lock for ``bound_calls`` and
-``derived``.
+The executor sets ``interrupt``, and the body's own task or thread sets ``runner``. ``Attempt.end`` sets
+``interrupted`` from any thread, under the attempt's lock. Calls set the other flags without a lock, because
+none is ever cleared. ``context.py`` has the lock for ``bound_calls`` and ``derived``.
 """
 
 from __future__ import annotations
@@ -63,7 +63,8 @@ class Body:
         except RuntimeError:  # This thread runs no event loop.
             task = None
         if task is None:
-            self.side_by_side |= self.runner != threading.get_ident()
+            if self.runner != threading.get_ident():
+                self.side_by_side = True
         elif task is not self.runner:
             self.side_by_side = True
             if self._callers is None:

@@ -1,6 +1,7 @@
 """What the errors of an attempt's calls mean for its end, if the body passes them on or catches them.
 
-The call that fails writes here, on its caller's thread. The worker reads it after the body has ended.
+Calls read and write here on their callers' threads, without a lock. The worker loads ``refusals`` before the
+body begins, and reads all fields after it has ended. A caller in a Django transaction may set ``not_before``.
 """
 
 from __future__ import annotations

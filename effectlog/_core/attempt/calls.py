@@ -1,7 +1,7 @@
 """The active calls of an attempt. An effect key has at most one, and the attempt ends only after the last.
 
-Any thread may enter and leave, under the attempt's lock. Only the call that has reserved a key writes that
-key's entry.
+Any thread may enter and leave, under the attempt's lock. Only the call that has reserved a key writes its
+``InFlight``. Later calls and a stop also remove keys from ``unanswered``, and later calls from ``given_up``.
 """
 
 from __future__ import annotations

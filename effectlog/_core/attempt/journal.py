@@ -1,7 +1,7 @@
 """An attempt's copy of its run's effect records.
 
-Callers' threads and the thread that commits both adopt rows, under the attempt's lock. Any thread may read a
-row without it. Nothing here writes to the store: ``writes.py`` does.
+Callers' threads, the engine's thread and the thread that commits all adopt rows, under the attempt's lock.
+Reading a row needs no lock, nor do the public fields, which calls write. ``writes.py`` writes to the store.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """An attempt's copy of its run's marks: timers, signals, facts, questions and the ends of awaited runs.
 
 Waits write here on their callers' threads, and a read of the run adds rows on the engine's thread. There is
-no lock: a mark never changes, so the first copy stays.
+no lock, so iterate over a copy. A stored mark never changes, and only an unrecorded failure is ever removed.
 """
 
 from __future__ import annotations
@@ -74,4 +74,6 @@ class Marks:
 
     def not_reached(self, *kinds: MarkKind) -> list[MarkRow]:
         """Return the marks of these kinds that this attempt has not reached yet."""
-        return [mark for key, mark in self.rows.items() if mark.kind in kinds and key not in self._reached]
+        return [
+            mark for key, mark in self.rows.copy().items() if mark.kind in kinds and key not in self._reached
+        ]

@@ -1,7 +1,7 @@
 """The calls of an attempt that are at rest: they wait for a person, a look-up, a destination or other runs.
 
-Each call writes only its own entries, on its caller's thread. There is no lock, so readers iterate over
-copies.
+Calls write here on their callers' threads. Each writes only its own key's entries, and in the other fields
+the last write wins. There is no lock, so readers iterate over copies.
 """
 
 from __future__ import annotations
@@ -52,6 +52,8 @@ class Resting:
         """Maps each effect that needs a decision to the reason. Entries remain if the call ends undecided."""
         self.questions: set[str] = set()
         """The effects that need an approval. Entries remain if the call ends unanswered."""
+        self.look_up_in = 0.0
+        """Seconds until a held run resumes to look up another effect, or 0 if no look-up is pending."""
         self.error: ErrorInfo | None = None
         """The last error of a call in doubt, which operators see while the run is parked."""
         self.paused: dict[str, tuple[asyncio.Task[Any] | None, str]] = {}

@@ -75,9 +75,6 @@ class Held(_Stop, frozen=True):
 
     summary = "an effect waits for a decision"
 
-    look_up_in: float = 0.0
-    """Seconds until the run resumes to look up another effect, or 0 if no look-up is pending."""
-
 
 class Releasing(_Stop, frozen=True):
     """No effect starts, and ``Released`` follows when the active calls have ended."""

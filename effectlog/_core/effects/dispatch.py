@@ -135,6 +135,8 @@ def _warn_if_blocking(attempt: Attempt, effect: str, began: float, credit: float
     # The worker's loop monitor already reports blocks of a third of the lease or more, and names the run.
     if not _WARN_AFTER <= took < attempt.runtime.lease / 3 or running_loop() is None:
         return
+    if is_first_in_process.is_past("blocks its loop", effect):
+        return
     others = len(attempt.host) - 1
     took -= attempt.lease.pause_credit_blocking() - credit  # Don't blame user code for a suspended process.
     if not others or took < _WARN_AFTER or not is_first_in_process("blocks its loop", effect):

@@ -153,7 +153,7 @@ def look_ups_requested(attempt: Attempt, effect: EffectRow) -> int:
     """Return how many times an operator has requested a new look-up of this effect."""
     return sum(
         kind is MarkKind.DOUBT and key.startswith(LOOK_AGAIN_PREFIX) and key.split(":", 2)[2] == effect.key
-        for kind, key in attempt.marks.rows
+        for kind, key in attempt.marks.rows.copy()
     )
 
 

@@ -536,12 +536,11 @@ async def _check_for_worker(log: RunService, run_id: str, line: tuple[str, int])
         while row.state is RunState.PENDING and (due_in := row.due_in(log.engine.store.clock.wall())) > 0:
             await asyncio.sleep(due_in + AFTER)
             row = (await log.summary(run_id)).row
-        if row.state is not RunState.PENDING or row.task in log.warned_unserved:
+        if row.state is not RunState.PENDING or log.is_first.is_past("unserved", row.task):
             return
         names = await log.engine.read(served_tasks(log))
-        if row.task in names:
+        if row.task in names or not log.is_first("unserved", row.task):
             return
-        log.warned_unserved.add(row.task)
         own = sorted(name for name in names if not name.startswith(PREFIX))
         others = f"; the live workers know {', '.join(own)}" if own else ""
         why = await queue_wait(log, row.task) or (

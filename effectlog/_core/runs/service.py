@@ -45,8 +45,7 @@ class RunService:
         self.codec = codec
         """Unlike the runtime's codec, it never releases the run that reads a record."""
         self.seals = runtime.seals
-        self.warned_unserved: set[str] = set()
-        """Tasks for which the "no live worker" warning has already been issued."""
+        self.is_first = runtime.is_first
         self.next_look = 0.0
         """The earliest monotonic time for the next check of whether a run's task has a live worker."""
         self.lease = runtime.lease

@@ -111,9 +111,7 @@ def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:  # noqa: 
             return _after_misuse(attempt, stop.error, body)
         case Over() if misuse := _stand_in_raised(attempt, body):
             return _after_misuse(attempt, misuse, body)
-        case Held() if attempt.resting.undecided:
-            return _held(attempt, stop.look_up_in)
-        case Parked() | TimedOut() if attempt.resting.undecided:
+        case Held() | Parked() | TimedOut() if attempt.resting.undecided:
             return _held(attempt)
         case Parked():
             return _parked(attempt, stop.wait)
@@ -159,7 +157,7 @@ def _after_misuse(attempt: Attempt, misuse: EncodingError, body: BodyResult) -> 
     return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=True)
 
 
-def _held(attempt: Attempt, look_up_in: float = 0.0) -> c.EndAttempt:
+def _held(attempt: Attempt) -> c.EndAttempt:
     """Hold the run for its open doubts and questions. Any error from the body came later."""
     holds, asks = dict(attempt.resting.doubts), tuple(sorted(attempt.resting.questions))
     why = _hold_reasons(holds | dict.fromkeys(asks, "it waits for an approval"))
@@ -170,7 +168,7 @@ def _held(attempt: Attempt, look_up_in: float = 0.0) -> c.EndAttempt:
         holds=tuple(holds),
         asks=asks,
         error=why,
-        delay=look_up_in,
+        delay=attempt.resting.look_up_in,
     )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any
@@ -14,6 +15,7 @@ from effectlog import EffectFailed, JsonCodec, LeaseLost, Retry, StoreError
 from effectlog._base.model import UNREADABLE_HERE, AttemptOutcome, MarkKind, RunState
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.lease import Lease
+from effectlog._core.attempt.resting import Awaited
 from effectlog._core.attempt.stop import (
     Cancelled,
     Held,
@@ -214,3 +216,24 @@ def test_only_a_lost_lease_replaces_the_first_stop(first: Stop) -> None:
 def test_a_release_that_waits_for_requests_gives_way_to_any_stop_but_the_end_of_the_body() -> None:
     assert stopped(Releasing(), OVER).stop == Releasing()
     assert end_of(stopped(Releasing(), PARKED), STOPPED).wait is PARKED.wait
+
+
+@pytest.mark.parametrize("earlier", [(), (TIMED_OUT,), (PARKED,)])
+def test_a_held_run_keeps_the_look_up_of_another_effect(earlier: tuple[Stop, ...]) -> None:
+    attempt = stopped(*earlier)
+    attempt.resting.open("charge", time.monotonic() + 600)
+    attempt.resting.open("refund")
+    attempt.resting.questions.add("refund")
+    attempt.leave_resting("its body ended")
+    command = end_of(attempt, STOPPED)
+    assert (command.state, command.delay) == (RunState.HELD, pytest.approx(600, abs=120))
+
+
+def test_a_wait_for_a_child_does_not_replace_the_wait_for_a_look_up() -> None:
+    attempt = stopped()
+    attempt.resting.open("charge", time.monotonic() + 600)
+    attempt.resting.open("child", awaited=Awaited(("its run",)))
+    attempt.leave_resting("a caller was cancelled")
+    attempt.resting.leave("charge")
+    attempt.leave_resting("its body ended")
+    assert end_of(attempt, STOPPED).wait.key == "charge"

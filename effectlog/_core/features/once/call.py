@@ -150,10 +150,7 @@ class OnceCall(_ExecutingWait):
         if not is_async:
             return run_blocking(self.attempt, self._result())
         coroutine = run_async(self.attempt, self._result)
-        self.attempt.body.unawaited[id(self)] = (
-            self.what,
-            coroutine,
-        )  # Removed when the coroutine is awaited.
+        self.attempt.body.unawaited[id(self)] = (self.what, coroutine)  # Removed when it is awaited.
         return coroutine
 
     async def _result(self) -> Any:
