@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from importlib.metadata import PackageNotFoundError, version
-from typing import TYPE_CHECKING
 
 from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.timing import AT_A_TIME, EFFECTS
 
-if TYPE_CHECKING:
-    Measure = Callable[[str, int], Rate | Coroutine[None, None, Rate]]
-    """Takes a new store's path or URL, and the row's size."""
+Measure = Callable[[str, int], Rate | Coroutine[None, None, Rate]]
+"""Takes a new store's path or URL, and the row's size."""
 
 POLL = 0.001
 """Seconds between polls, where a latency depends on them. An idle system pays for this with processor time,

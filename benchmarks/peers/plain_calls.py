@@ -6,16 +6,14 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from benchmarks.peers.peer import Measure
 from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.timing import WARM_UP, Stopwatch, middle
 
-if TYPE_CHECKING:
-    Opened = Callable[[str], AbstractContextManager[Callable[[str], object]]]
-    """Opens a store, and yields a function that takes a key, makes the effects and returns their number."""
+Opened = Callable[[str], AbstractContextManager[Callable[[str], object]]]
+"""Opens a store, and yields a function that takes a key, makes the effects and returns their number."""
 
 PLAIN_EFFECTS = 2
 

@@ -12,15 +12,14 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import anyio
 import pytest
 
 from effectlog import QuestionRecord, Retry, Run, Task, current_attempt, durable_task, effect, operation_id
 
-if TYPE_CHECKING:
-    Calls = Sequence[Callable[[], Any]]
+Calls = Sequence[Callable[[], Any]]
 
 AGAIN = Retry(max_attempts=5, delay=0.0, jitter=0.0)
 A_MOMENT = 0.1

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import quote
 
 import asyncpg
@@ -31,8 +31,7 @@ from effectlog.store.postgres.pipeline import libpq_options
 from effectlog.store.postgres.schema import statements_for
 from effectlog.store.postgres_url import parse_url
 
-if TYPE_CHECKING:
-    Fill = Callable[[str], str]
+Fill = Callable[[str], str]
 
 WHERE = """SELECT current_setting('port'), inet_server_addr() IS NULL, current_database()::text,
     session_user::text, current_user::text, current_setting('work_mem')"""

@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 import pytest
 from support.postgres_commands import create, new_run, psql, running, start, until
@@ -15,8 +14,7 @@ from effectlog.store import commands as c
 from effectlog.store.postgres import store as postgres
 from effectlog.store.postgres.store import PostgresStore
 
-if TYPE_CHECKING:
-    OpenStore = Callable[..., Awaitable[PostgresStore]]
+OpenStore = Callable[..., Awaitable[PostgresStore]]
 
 
 async def _quiet(store: PostgresStore) -> None:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from operator import add
-from typing import TYPE_CHECKING, Annotated, Any, TypedDict
+from typing import Annotated, Any, TypedDict
 
 import pytest
 from langgraph.graph import END, START, StateGraph
@@ -30,8 +30,7 @@ from support.side_by_side import (
 from effectlog import EffectLog, QuestionRecord, current_attempt, durable_task, effect
 from effectlog.testing import run_matrix
 
-if TYPE_CHECKING:
-    Asked = Callable[..., Awaitable[list[QuestionRecord]]]
+Asked = Callable[..., Awaitable[list[QuestionRecord]]]
 
 CALLS = ["mail ann", "pay bob", "pay eve"]
 

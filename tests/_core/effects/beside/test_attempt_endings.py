@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import anyio
 import pytest
@@ -50,9 +49,8 @@ from effectlog import (
     effect,
 )
 
-if TYPE_CHECKING:
-    Asked = Callable[..., Awaitable[list[QuestionRecord]]]
-    Reached = Callable[..., Awaitable[RunRecord]]
+Asked = Callable[..., Awaitable[list[QuestionRecord]]]
+Reached = Callable[..., Awaitable[RunRecord]]
 
 
 def states(record: RunRecord) -> dict[str, str]:

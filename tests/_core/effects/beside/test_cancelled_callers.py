@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import anyio
 import pytest
@@ -34,8 +34,7 @@ from effectlog import (
     effect,
 )
 
-if TYPE_CHECKING:
-    Reached = Callable[..., Awaitable[RunRecord]]
+Reached = Callable[..., Awaitable[RunRecord]]
 
 
 @pytest.mark.parametrize("order", [("mail ann", "pay bob"), ("pay bob", "mail ann")], ids=" ".join)

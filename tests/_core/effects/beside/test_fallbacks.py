@@ -7,7 +7,7 @@ import concurrent.futures
 import contextlib
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from support import side_by_side as shop
@@ -42,9 +42,8 @@ from effectlog import (
 from effectlog.store.from_url import resolve_store
 from effectlog.testing.crash_points import Boundary, stopping
 
-if TYPE_CHECKING:
-    Asked = Callable[..., Awaitable[list[QuestionRecord]]]
-    Reached = Callable[..., Awaitable[RunRecord]]
+Asked = Callable[..., Awaitable[list[QuestionRecord]]]
+Reached = Callable[..., Awaitable[RunRecord]]
 
 found: list[str] = []
 """What the bank's search finds."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 import pytest
 from support import side_by_side as shop
@@ -13,9 +12,8 @@ from support.side_by_side import SOON, WAYS, keep_back, makes, questions, reques
 
 from effectlog import EffectLog, QuestionRecord, RunHeld, RunRecord, durable_task, effect
 
-if TYPE_CHECKING:
-    Asked = Callable[..., Awaitable[list[QuestionRecord]]]
-    Reached = Callable[..., Awaitable[RunRecord]]
+Asked = Callable[..., Awaitable[list[QuestionRecord]]]
+Reached = Callable[..., Awaitable[RunRecord]]
 
 
 @pytest.mark.parametrize("way", WAYS)

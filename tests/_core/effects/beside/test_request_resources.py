@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import asyncpg
 import pytest
@@ -27,8 +27,7 @@ from support.side_by_side import (
 
 from effectlog import EffectLog, QuestionRecord, current_attempt, current_transaction, durable_task, effect
 
-if TYPE_CHECKING:
-    Asked = Callable[..., Awaitable[list[QuestionRecord]]]
+Asked = Callable[..., Awaitable[list[QuestionRecord]]]
 
 
 async def breaks_once() -> None:

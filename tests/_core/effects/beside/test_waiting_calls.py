@@ -10,7 +10,7 @@ import threading
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from support import side_by_side as shop
@@ -43,9 +43,8 @@ from effectlog import (
     effect,
 )
 
-if TYPE_CHECKING:
-    Asked = Callable[..., Awaitable[list[QuestionRecord]]]
-    Reached = Callable[..., Awaitable[RunRecord]]
+Asked = Callable[..., Awaitable[list[QuestionRecord]]]
+Reached = Callable[..., Awaitable[RunRecord]]
 
 
 @durable_task(name="so many at a time", retry=AGAIN)

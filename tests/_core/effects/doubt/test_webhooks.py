@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 import pytest
 from support.callers import transaction
@@ -26,8 +25,7 @@ from effectlog import (
     operation_id,
 )
 
-if TYPE_CHECKING:
-    Until = Callable[..., Awaitable[RunRecord]]
+Until = Callable[..., Awaitable[RunRecord]]
 
 sent: list[str] = []
 

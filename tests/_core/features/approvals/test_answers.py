@@ -7,7 +7,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from support.hidden_keys import is_hidden
@@ -31,9 +31,8 @@ from effectlog._core.context import place
 from effectlog._core.features.approvals.answers import open_questions
 from effectlog.log import current_log
 
-if TYPE_CHECKING:
-    Asked = Callable[..., Awaitable[list[QuestionRecord]]]
-    Reached = Callable[..., Awaitable[RunRecord]]
+Asked = Callable[..., Awaitable[list[QuestionRecord]]]
+Reached = Callable[..., Awaitable[RunRecord]]
 
 sent: list[Any] = []
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from support.callers import transaction
@@ -34,9 +34,8 @@ from effectlog._core.decorators.registry import _tasks
 from effectlog.store.from_url import resolve_store
 from effectlog.testing.crash_points import Boundary, stopping
 
-if TYPE_CHECKING:
-    Asked = Callable[..., Awaitable[list[QuestionRecord]]]
-    Reached = Callable[..., Awaitable[RunRecord]]
+Asked = Callable[..., Awaitable[list[QuestionRecord]]]
+Reached = Callable[..., Awaitable[RunRecord]]
 
 sent: list[Any] = []
 

@@ -12,7 +12,7 @@ import signal as signals
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from approval_app import run_until_killed, settle
@@ -34,9 +34,8 @@ from effectlog.store.from_url import resolve_store
 from effectlog.testing.crash_points import Boundary, stopping
 from effectlog.testing.destinations import CountingDestination
 
-if TYPE_CHECKING:
-    Asked = Callable[..., Awaitable[list[QuestionRecord]]]
-    Reached = Callable[..., Awaitable[RunRecord]]
+Asked = Callable[..., Awaitable[list[QuestionRecord]]]
+Reached = Callable[..., Awaitable[RunRecord]]
 
 KEY = "payout:A"
 

@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import threading
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import anyio
 import pytest
@@ -16,8 +16,7 @@ from asgiref.sync import async_to_sync
 from effectlog import EffectLog, RunRecord, durable_task, effect
 from effectlog._core.attempt import concurrent_work
 
-if TYPE_CHECKING:
-    Reached = Callable[..., Awaitable[RunRecord]]
+Reached = Callable[..., Awaitable[RunRecord]]
 
 sent: list[str] = []
 asked = threading.Event()
