@@ -127,7 +127,7 @@ async def test_a_lease_that_the_store_did_not_renew_is_not_blamed_on_the_process
     async with EffectLog(store, lease=1.2, check_store=False) as log, log.worker():
         run = await log.enqueue(outlasts_its_lease)
         await asyncio.wait_for(began.wait(), 10)
-        owner, lapsed = attempts_at(run.id)[0].owner, store.lapsed
+        owner, lapsed = attempts_at(run.id)[0].lease.owner, store.lapsed
 
         async def lapsed_once_the_trouble_is_forgotten(dead: frozenset[str]) -> Any:
             return [] if owner.store_trouble() else await lapsed(dead)
