@@ -33,7 +33,7 @@ _QUOTED = r"""(?:'(?:\\.|[^'\n])*+'?|"(?:\\.|[^"\n])*+"?)"""
 _NAMED_KEYS = (
     rf"(\b(?:effect|key|signal|fact|timer|doubt|tool call|under|sent as) ){_QUOTED}(?:, {_QUOTED})*",
     rf"(\bkey (?:has|must|callable) [^'\"\n]{{0,200}}(?::|, not) ){_QUOTED}",
-    rf"(\w\(){_QUOTED}(?=\)(?:: \w| was called| would| in task)|, duration|, timeout)",
+    rf"(\w\(){_QUOTED}(?=\)(?:: \w| was called| would| in task| without)|, duration|, timeout)",
     rf"(\w\(){_QUOTED}(?=.{{0,999}}? without awaiting it)",
     rf"(write '(?:await |blocking\.)\w+\(){_QUOTED}",
     # The bounds keep the time linear. After a longer list of keys, the rest of the line is hidden too.
