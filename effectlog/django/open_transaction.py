@@ -189,5 +189,5 @@ class OpenTransaction:
         self._problem = problem
         self.close()
         for attempt in self.attempts:
-            attempt.errors.not_before = max(attempt.errors.not_before, time.monotonic() + delay)
+            attempt.errors.delay_retry(delay)
             attempt.release_when_quiet()

@@ -227,7 +227,7 @@ class Attempt:
             self.end(Lost())
         if self.stop is not None:
             self.body.refused = True
-            if effect is not None and isinstance(self.stop, Over):
+            if effect is not None and self.body_is_over:
                 self.body.cut_off.add(effect)
             raise self.signal()
 

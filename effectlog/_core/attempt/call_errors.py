@@ -6,6 +6,7 @@ body begins, and reads all fields after it has ended. A caller in a Django trans
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 from msgspec import Struct
@@ -33,3 +34,7 @@ class CallErrors(Struct):
     """The ``Refusals`` of ``effects/fail_over.py``, once an effect has raised an error."""
     unkeyed: dict[str, Any] = {}
     """The ``CallState`` of each effect whose function raised without using a key, by effect key."""
+
+    def delay_retry(self, seconds: float) -> None:
+        """Move ``not_before`` to this many seconds from now, unless it is later already."""
+        self.not_before = max(self.not_before, time.monotonic() + seconds)

@@ -20,7 +20,10 @@ class _Stop(Struct, frozen=True):
     summary: ClassVar[str]
     """The kind of stop in words, for a control signal's message."""
     interrupts: ClassVar[bool] = False
-    """Whether the body and its requests are cancelled. Otherwise the body's next effect raises a signal."""
+    """Whether the body and its requests are cancelled. Otherwise the body's next effect raises a signal.
+
+    ``Lost`` lets the requests return, and cancels the body after that.
+    """
 
     detail: str = ""
     """What happened, for the log and the attempt's record. No decision reads it."""

@@ -284,5 +284,5 @@ def _requested_delay(state: CallState, error: BaseException) -> float:
     """Return the retry delay in seconds that the destination requested. It still applies after a release."""
     requested = retry_delay_of(error)
     if requested:
-        state.attempt.errors.not_before = max(state.attempt.errors.not_before, time.monotonic() + requested)
+        state.attempt.errors.delay_retry(requested)
     return requested

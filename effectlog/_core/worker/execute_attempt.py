@@ -327,14 +327,13 @@ class AttemptExecutor:
 
         Each request gets its ``timeout``, or one lease period if it has none.
         """
-        at_most = time.monotonic() + self.attempt.runtime.lease
-        while self.attempt.calls.under_way and not self.attempt.lost:
-            if self.attempt.body.interrupted or time.monotonic() > self.attempt.calls.requests_due_at(
-                at_most
-            ):
-                self.attempt.calls.cancel_requests()  # Requests of asyncio tasks that outlived the body.
+        attempt, calls = self.attempt, self.attempt.calls
+        at_most = time.monotonic() + attempt.runtime.lease
+        while calls.under_way and not attempt.lost:
+            if attempt.body.interrupted or time.monotonic() > calls.requests_due_at(at_most):
+                calls.cancel_requests()  # Requests of asyncio tasks that outlived the body.
             quiet = self._loop.create_future()
-            if self.attempt.calls.when_quiet(lambda quiet=quiet: self._notify_quiet(quiet)):  # type: ignore[misc]
+            if calls.when_quiet(lambda quiet=quiet: self._notify_quiet(quiet)):  # type: ignore[misc]
                 return
             await asyncio.wait({quiet}, timeout=0.1)
 

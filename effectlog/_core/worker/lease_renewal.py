@@ -20,7 +20,7 @@ from effectlog._base.printable import counted
 from effectlog._base.validation import seconds
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.lease import INTERVAL, PauseDetector, trusted_until
-from effectlog._core.attempt.stop import Cancelled, Lost, Over
+from effectlog._core.attempt.stop import Cancelled, Lost
 from effectlog._core.engine.engine import Runtime
 from effectlog._core.engine.store_outage import is_unavailable
 from effectlog.clock import Duration
@@ -259,7 +259,7 @@ class Owner:
         for run_id, attempt in attempts.items():
             if run_id in outcome.lost:
                 # An attempt that ended while the renewal was in flight has not lost its run.
-                if self._attempts.get(run_id) is attempt and not isinstance(attempt.stop, Over):
+                if self._attempts.get(run_id) is attempt and not attempt.body_is_over:
                     attempt.end(Lost())
                 continue
             if run_id in outcome.blocked:

@@ -52,6 +52,7 @@ from effectlog import (
 )
 from effectlog._base.model import RunState
 from effectlog._core.attempt import attempt as attempt_module
+from effectlog._core.attempt import call_errors as call_errors_module
 from effectlog._core.attempt import calls as calls_module
 from effectlog._core.attempt import concurrent_work as concurrent_work_module
 from effectlog._core.attempt import journal as journal_module
@@ -159,6 +160,7 @@ _TIMED = (
     outcome_module,
     after_error_module,
     concurrent_work_module,
+    call_errors_module,
     calls_module,
     journal_module,
     lease_module,
