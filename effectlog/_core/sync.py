@@ -13,7 +13,7 @@ import logging
 import os
 import threading
 import weakref
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine
 from contextvars import Context
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
@@ -222,23 +222,24 @@ class Portal:
         except BaseException:
             coroutine.close()
             raise
-        call, future = _Call(coroutine), None
-        try:  # Ctrl-C may arrive anywhere from here on, even before the submission returns its future.
+        call = _Call(coroutine)
+        try:  # Ctrl-C may arrive anywhere from here on.
             try:
-                future = self._pending.add(asyncio.run_coroutine_threadsafe(call.watched, loop))
+                self._pending.add_unsubmitted(call.caller.future)
+                loop.call_soon_threadsafe(call.start)
             except RuntimeError:  # The background thread has just closed the loop.
                 call.cancel()
                 raise _lost() from None
-            return call.caller.result_of(future)
+            return call.caller.result()
         except BaseException:
-            if not call.done.is_set() and not (future and future.done()):
+            if not call.done.is_set() and not call.caller.future.done():
                 with contextlib.suppress(RuntimeError):  # The loop has closed.
                     loop.call_soon_threadsafe(call.cancel)
                     call.done.wait(_CANCEL_GRACE)
             raise
 
     def _running(self) -> asyncio.AbstractEventLoop:
-        with self._locked():
+        with self._lock():
             if self._loop is None:
                 refuse_green_threads()
                 # Use an empty context, or the loop would keep the caller's, which may refer to an attempt.
@@ -260,17 +261,16 @@ class Portal:
                 self._finalizer.atexit = False  # A daemon thread needs no cleanup at exit.
             return self._loop
 
-    @contextlib.contextmanager
-    def _locked(self) -> Iterator[None]:
-        """Take this process's lock. After a fork, the loop has no thread and the old lock may be held."""
-        with self._locks.setdefault(os.getpid(), threading.Lock()):
+    def _lock(self) -> threading.Lock:
+        """Return this process's lock. After a fork, the loop has no thread and the old lock may be held."""
+        with (lock := self._locks.setdefault(os.getpid(), threading.Lock())):
             if os.getpid() != self._pid:
                 self._loop = self._thread = None
                 self._pid = os.getpid()
-            yield
+        return lock  # Not a generator's context manager, which Ctrl-C can leave entered.
 
     def close(self) -> None:
-        with self._locked():
+        with self._lock():
             loop, thread = self._loop, self._thread
             self._loop = self._thread = None
         if loop is None or thread is None:
@@ -329,8 +329,20 @@ class _Call(Generic[T]):
         self._coroutine = coroutine
         self._task: asyncio.Task[Any] | None = None
         self.done = threading.Event()
-        self.caller = BlockedCaller()
-        self.watched = self._run()
+        self.caller: BlockedCaller[T] = BlockedCaller()
+        self._watched = self._run()
+
+    def start(self) -> None:
+        """Begin the coroutine. Must run on the loop."""
+        asyncio.create_task(self._watched).add_done_callback(self._report)
+
+    def _report(self, task: asyncio.Task[T]) -> None:
+        if task.cancelled():
+            self.caller.future.cancel()
+        elif (error := task.exception()) is not None:
+            self.caller.future.set_exception(error)
+        else:
+            self.caller.future.set_result(task.result())
 
     async def _run(self) -> T:
         self._task = asyncio.current_task()
@@ -347,6 +359,6 @@ class _Call(Generic[T]):
         if self._task is not None:
             self._task.cancel()
         else:
-            self.watched.close()
+            self._watched.close()
             self._coroutine.close()
             self.done.set()

@@ -505,9 +505,18 @@ class PendingFutures:
     def add(self, future: Future[T]) -> Future[T]:
         self._futures.add(future)
         future.add_done_callback(self._futures.discard)
+        self._fail_if_ended()
+        return future
+
+    def add_unsubmitted(self, future: Future[Any]) -> None:
+        """Add a future that no loop has yet. If Ctrl-C leaves its lock held here, ``fail`` won't meet it."""
+        future.add_done_callback(self._futures.discard)
+        self._futures.add(future)
+        self._fail_if_ended()
+
+    def _fail_if_ended(self) -> None:
         if self._error is not None:  # Check after adding, so that a concurrent ``fail`` can't be missed.
             self.fail(self._error)
-        return future
 
     def fail(self, error: Callable[[], BaseException]) -> None:
         """Fail all pending futures, because the event loop has ended."""

@@ -6,42 +6,67 @@ Django keeps its connections and its language by thread, and a key function may 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 from collections.abc import Callable
 from concurrent.futures import Future
-from queue import SimpleQueue
-from typing import Any, TypeVar
+from queue import Empty, SimpleQueue
+from typing import Any, Generic, TypeVar
 
 from effectlog._core.attempt.body import running_loop
 from effectlog.codec import orm_rows
 
 T = TypeVar("T")
+R = TypeVar("R")
+_Job = tuple[Callable[[], Any], asyncio.Future[Any]]
+
+_SIGNAL_CHECK = 0.25
+"""The longest wait in seconds. Python handles a signal that arrives just before a wait only after it."""
 
 
-class BlockedCaller:
-    """A thread that executes functions until its coroutine has ended."""
+class BlockedCaller(Generic[R]):
+    """A thread that executes functions until its coroutine has ended.
+
+    Ctrl-C inside a method of a ``concurrent.futures.Future`` can leave its lock held, which would block the
+    loop forever. So this thread uses ``future`` only before the loop gets it, and after it is done.
+    """
 
     def __init__(self) -> None:
-        self._jobs: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
+        jobs: SimpleQueue[_Job | None] = SimpleQueue()
+        self._jobs = jobs
+        self.future: Future[R] = Future()
+        self.future.add_done_callback(lambda _: jobs.put(None))  # No cycle through ``self`` keeps the result.
 
-    def result_of(self, future: Future[T]) -> T:
-        """Return the result of the coroutine's future. Call this on the caller's thread."""
-        future.add_done_callback(lambda _: self._jobs.put(None))
-        while (job := self._jobs.get()) is not None:
+    def result(self) -> R:
+        """Return the coroutine's result. Call this on the caller's thread."""
+        while (job := self._next_job()) is not None:
             function, done = job
-            if done.set_running_or_notify_cancel():
-                try:
-                    done.set_result(function())
-                except BaseException as error:  # Such as Ctrl-C, which the coroutine raises here again.
-                    done.set_result(_Raised(error))
-        return future.result()
+            if done.cancelled():
+                continue
+            try:
+                outcome = function()
+            except BaseException as error:  # Such as Ctrl-C, which the coroutine raises here again.
+                outcome = _Raised(error)
+            with contextlib.suppress(RuntimeError):  # The loop has closed, and ``future`` says so.
+                done.get_loop().call_soon_threadsafe(_answer, done, outcome)
+        return self.future.result()
+
+    def _next_job(self) -> _Job | None:
+        while True:
+            with contextlib.suppress(Empty):
+                return self._jobs.get(timeout=_SIGNAL_CHECK)
 
     async def call(self, function: Callable[[], T]) -> T:
-        done, context = Future[Any](), contextvars.copy_context()
+        done, context = asyncio.get_running_loop().create_future(), contextvars.copy_context()
         self._jobs.put((lambda: context.run(function), done))
-        if isinstance(result := await asyncio.wrap_future(done), _Raised):
+        if isinstance(result := await done, _Raised):
             raise result.error
         return result  # type: ignore[no-any-return]
+
+
+def _answer(done: asyncio.Future[Any], outcome: object) -> None:
+    if not done.cancelled():
+        done.set_result(outcome)
 
 
 class _Raised:
@@ -51,7 +76,7 @@ class _Raised:
         self.error = error
 
 
-blocked: dict[asyncio.Task[Any] | None, BlockedCaller] = {}
+blocked: dict[asyncio.Task[Any] | None, BlockedCaller[Any]] = {}
 """The caller that waits for each asyncio task of ``log.sync``."""
 
 
