@@ -13,7 +13,7 @@ import logging
 import os
 import threading
 import weakref
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from contextvars import Context
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
@@ -239,7 +239,9 @@ class Portal:
             raise
 
     def _running(self) -> asyncio.AbstractEventLoop:
-        with self._lock():
+        if os.getpid() == self._pid and (running := self._loop) is not None:
+            return running  # Without the lock, which Ctrl-C could leave held.
+        with self._locked():
             if self._loop is None:
                 refuse_green_threads()
                 # Use an empty context, or the loop would keep the caller's, which may refer to an attempt.
@@ -261,16 +263,17 @@ class Portal:
                 self._finalizer.atexit = False  # A daemon thread needs no cleanup at exit.
             return self._loop
 
-    def _lock(self) -> threading.Lock:
-        """Return this process's lock. After a fork, the loop has no thread and the old lock may be held."""
-        with (lock := self._locks.setdefault(os.getpid(), threading.Lock())):
+    @contextlib.contextmanager
+    def _locked(self) -> Iterator[None]:
+        """Take this process's lock. After a fork, the loop has no thread and the old lock may be held."""
+        with self._locks.setdefault(os.getpid(), threading.Lock()):
             if os.getpid() != self._pid:
                 self._loop = self._thread = None
                 self._pid = os.getpid()
-        return lock  # Not a generator's context manager, which Ctrl-C can leave entered.
+            yield
 
     def close(self) -> None:
-        with self._lock():
+        with self._locked():
             loop, thread = self._loop, self._thread
             self._loop = self._thread = None
         if loop is None or thread is None:

@@ -129,9 +129,10 @@ def is_interrupted_at(portal: Portal, step: int, function: Any) -> bool:
 
 @pytest.mark.parametrize("function", [list, {}.popitem], ids=["returns", "raises"])
 def test_an_interrupt_anywhere_reaches_the_caller_and_leaves_no_lock_held(function: Any) -> None:
-    with contextlib.closing(Portal()) as portal:
-        portal.call(asyncio.sleep(0), "sleep()")
-        steps = next(step for step in itertools.count() if not is_interrupted_at(portal, step, function))
+    portal = Portal()
+    portal.call(asyncio.sleep(0), "sleep()")
+    steps = next(step for step in itertools.count() if not is_interrupted_at(portal, step, function))
+    portal.close()  # Not after a failure: a held lock would block this beyond the test's time limit.
     assert steps > 30
 
 
