@@ -26,10 +26,12 @@ if sys.argv[2] == "forks" and os.fork() == 0:
     time.sleep(60)
     os._exit(0)
 if sys.argv[2] == "spawns":
-    # It inherits every descriptor that is not close-on-exec.
-    pid = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)"], close_fds=False,
-                           stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL).pid
-    say(str(pid))
+    # It inherits every descriptor that is not close-on-exec. It reports its own pid, because Popen's is a
+    # launcher's on Windows: killing that while it starts can leave the test's pipes open.
+    heir = "import os, time; print(os.getpid(), flush=True); time.sleep(60)"
+    started = subprocess.Popen([sys.executable, "-c", heir], close_fds=False,
+                               stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+    say(int(started.stdout.readline()))
 if sys.argv[2] == "alone":
     say("ready")
 wait()
