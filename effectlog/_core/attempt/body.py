@@ -8,6 +8,7 @@ none is ever cleared. ``context.py`` has the lock for ``bound_calls`` and ``deri
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 import weakref
 from collections.abc import Awaitable, Callable
@@ -132,3 +133,15 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
         return asyncio.get_running_loop()
     except RuntimeError:
         return None
+
+
+def complete(future: asyncio.Future[Any], result: object = None) -> None:
+    """Set the result, unless the future is done or cancelled. Must run on its loop."""
+    if not future.done():
+        future.set_result(result)
+
+
+def complete_threadsafe(future: asyncio.Future[Any], result: object = None) -> None:
+    """Like ``complete``, from any thread."""
+    with contextlib.suppress(RuntimeError):  # The loop is closed, so nothing awaits the future.
+        future.get_loop().call_soon_threadsafe(complete, future, result)

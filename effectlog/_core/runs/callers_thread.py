@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from queue import Empty, SimpleQueue
 from typing import Any, Generic, TypeVar
 
-from effectlog._core.attempt.body import running_loop
+from effectlog._core.attempt.body import complete_threadsafe, running_loop
 from effectlog.codec import orm_rows
 
 T = TypeVar("T")
@@ -47,8 +47,7 @@ class BlockedCaller(Generic[R]):
                 outcome = function()
             except BaseException as error:  # Such as Ctrl-C, which the coroutine raises here again.
                 outcome = _Raised(error)
-            with contextlib.suppress(RuntimeError):  # The loop has closed, and ``future`` says so.
-                done.get_loop().call_soon_threadsafe(_answer, done, outcome)
+            complete_threadsafe(done, outcome)
         return self.future.result()
 
     def _next_job(self) -> _Job | None:
@@ -62,11 +61,6 @@ class BlockedCaller(Generic[R]):
         if isinstance(result := await done, _Raised):
             raise result.error
         return result  # type: ignore[no-any-return]
-
-
-def _answer(done: asyncio.Future[Any], outcome: object) -> None:
-    if not done.cancelled():
-        done.set_result(outcome)
 
 
 class _Raised:

@@ -19,6 +19,7 @@ from effectlog._core import carried, telemetry
 from effectlog._core import context as here
 from effectlog._core.attempt import around
 from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.body import complete, complete_threadsafe
 from effectlog._core.attempt.lease import Lease, trusted_until
 from effectlog._core.attempt.stop import Lost, Over, Released, Stop, TimedOut
 from effectlog._core.carried import Carried
@@ -249,7 +250,7 @@ class AttemptExecutor:
                 self._lingers.cancel()
 
     def _body_done(self, _: object) -> None:
-        _set_done(self._over)
+        complete(self._over)
 
     def _outlived(self, body: asyncio.Future[Any]) -> None:
         report_late_error(self.attempt, body.exception())
@@ -333,14 +334,9 @@ class AttemptExecutor:
             if attempt.body.interrupted or time.monotonic() > calls.requests_due_at(at_most):
                 calls.cancel_requests()  # Requests of asyncio tasks that outlived the body.
             quiet = self._loop.create_future()
-            if calls.when_quiet(lambda quiet=quiet: self._notify_quiet(quiet)):  # type: ignore[misc]
+            if calls.when_quiet(partial(complete_threadsafe, quiet)):
                 return
             await asyncio.wait({quiet}, timeout=0.1)
-
-    def _notify_quiet(self, quiet: asyncio.Future[None]) -> None:
-        """Complete the future from any thread."""
-        with contextlib.suppress(RuntimeError):  # The loop is closed, so nothing awaits the future.
-            self._loop.call_soon_threadsafe(_set_done, quiet)
 
     async def _record(self, command: c.EndAttempt) -> RunEnd | None:
         try:
@@ -390,11 +386,6 @@ def _arguments(attempt: Attempt) -> tuple[tuple[Any, ...], dict[str, Any]]:
 
 def _carried(attempt: Attempt) -> Carried:
     return {} if attempt.run.carried is None else attempt.runtime.codec.decode(attempt.run.carried, Any)
-
-
-def _set_done(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)
 
 
 class RunningAttempts:
