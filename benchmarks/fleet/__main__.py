@@ -34,12 +34,12 @@ def main(arguments: list[str] | None = None) -> int:
     titles = {"before": "before"} if options.before else {}
     titles |= {name: f"{name} {version(name)}" for name in options.systems if name not in missing}
     where, failed = machine(), []
-    print(f"| | aim | {' | '.join(titles.values())} |\n|---|---|{'---|' * len(titles)}", flush=True)
+    print(f"| | {' | '.join(titles.values())} |\n|---|{'---|' * len(titles)}", flush=True)
     with tempfile.TemporaryDirectory(prefix="effectlog-fleet-") as earlier:
         Path(earlier, "benchmarks").symlink_to(_ROOT / "benchmarks")
         Path(earlier, "effectlog").symlink_to((options.before or _ROOT) / "effectlog")
         for row in options.rows:
-            lines: dict[tuple[str, str], dict[str, str]] = defaultdict(lambda: dict.fromkeys(titles, ""))
+            lines: dict[str, dict[str, str]] = defaultdict(lambda: dict.fromkeys(titles, ""))
             for system in (
                 one for one in titles if ROWS[row] in WITH_PEERS or one in ("before", "effectlog")
             ):
@@ -49,13 +49,13 @@ def main(arguments: list[str] | None = None) -> int:
                     ) as rig:
                         rig.start()
                         where["postgresql"] = rig.value("current_setting('server_version')")
-                        for what, aim, figure in ROWS[row](rig):
-                            lines[what, aim][system] = f"{figure:,.{int(figure < 100)}f}".removesuffix(".0")
+                        for what, figure in ROWS[row](rig):
+                            lines[what][system] = f"{figure:,.{int(figure < 100)}f}".removesuffix(".0")
                 except Exception:
                     traceback.print_exc()
                     failed.append(f"{row} of {system}")
-            for head, figures in lines.items():
-                print(f"| {' | '.join([*head, *figures.values()])} |", flush=True)
+            for what, figures in lines.items():
+                print(f"| {' | '.join([what, *figures.values()])} |", flush=True)
     print("\n" + ", ".join(f"{key} {value}" for key, value in where.items() if key != "sqlite"))
     for name, todo in missing.items():
         print(f"\nNot installed, so not measured: {name} ({todo})")

@@ -1,4 +1,4 @@
-"""The measurements. Each yields lines of the table: what was counted, effectlog's aim, and the figure."""
+"""The measurements. Each yields lines of the table: what was counted, and the figure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from benchmarks.throughput.timing import CALLERS, EFFECTS
 if TYPE_CHECKING:
     from benchmarks.fleet.rig import Rig
 
-    Lines = Iterator[tuple[str, str, float]]
+    Lines = Iterator[tuple[str, float]]
 
 _HOUR = 3600.0
 _CLAIM = "query ~* 'absurd.claim_task|(due_at <=|workflow_status).*FOR UPDATE.*(SKIP LOCKED|NOWAIT)'"
@@ -35,9 +35,9 @@ def within(rig: Rig) -> Lines:
         caller("transactions", rig.url(caller.role), CALLERS, rig.size(10), enqueues)
         rig.end(caller)
         shared.append(CALLERS * rig.size(10) / (rig.flushes() - before))
-    yield f"commits a flush, {CALLERS} callers' own transactions", "", shared[0]
-    yield "the same, with an enqueue in each", "≥ half of that", shared[1]
-    yield "round trips of such an enqueue with a key", "≤ 4", trips[1] - trips[0]
+    yield f"commits a flush, {CALLERS} callers' own transactions", shared[0]
+    yield "the same, with an enqueue in each", shared[1]
+    yield "round trips of such an enqueue with a key", trips[1] - trips[0]
 
 
 def idle(rig: Rig) -> Lines:
@@ -54,16 +54,16 @@ def idle(rig: Rig) -> Lines:
         calls = dict(rig.sql("SELECT userid::regrole::text, sum(calls) FROM pg_stat_statements GROUP BY 1"))
         cpu = rig.server_seconds() - cpu
         rates = [calls.get(worker.role, 0) / seconds for worker in workers]
-        yield f"{size} idle workers: statements/s of the dearest", "≤ 4", max(rates)
-        yield f"{size} idle workers: statements/s of the median one", "≤ 4", median(rates)
-        yield f"{size} idle workers: server CPU for each, ms/s", "flat", cpu / seconds / size * 1000
+        yield f"{size} idle workers: statements/s of the busiest", max(rates)
+        yield f"{size} idle workers: statements/s of the median one", median(rates)
+        yield f"{size} idle workers: server CPU for each, ms/s", cpu / seconds / size * 1000
 
 
 def claims(rig: Rig) -> Lines:
     workers, web, runs = rig.workers(rig.size(6)), rig.process("open"), rig.size(24)
     rig.complete(web, "steadily", runs, 2, 0.05)
-    yield f"claims a run, {len(workers)} workers at 2 runs/s", "≤ 1.5", rig.statements("calls", _CLAIM) / runs
-    yield "all statements a run there", "", rig.statements("calls") / runs
+    yield f"claims a run, {len(workers)} workers at 2 runs/s", rig.statements("calls", _CLAIM) / runs
+    yield "all statements a run there", rig.statements("calls") / runs
 
 
 def snapshot(rig: Rig) -> Lines:
@@ -82,8 +82,8 @@ def snapshot(rig: Rig) -> Lines:
         rig.sql("ANALYZE")
         held = buffers()
     rig.sql("VACUUM")
-    yield f"buffers a run, under a snapshot older than {history:,} runs", "", held
-    yield "the same, as a multiple of the vacuumed store's", "≤ 10", held / buffers()
+    yield f"buffers a run, under a snapshot older than {history:,} runs", held
+    yield "the same, as a multiple of the vacuumed store's", held / buffers()
 
 
 def connections(rig: Rig) -> Lines:
@@ -94,15 +94,15 @@ def connections(rig: Rig) -> Lines:
     rig.complete(other, "steadily", runs, 10)
     received = rig.wire.events.count("received")
     time.sleep(rig.size(5))
-    yield "connections of a worker, idle after work", "≤ 4", max(map(rig.connections, workers))
-    yield "connections of a process that only enqueues", "≤ 2", max(map(rig.connections, (web, other)))
-    yield "packets that wake it, for each run of another process", "0", received / runs
+    yield "connections of a worker, idle after work", max(map(rig.connections, workers))
+    yield "connections of a process that only enqueues", max(map(rig.connections, (web, other)))
+    yield "packets that wake it, for each run of another process", received / runs
 
 
 def cold(rig: Rig) -> Lines:
     rig.process("invocation", wired=True)
-    yield "round trips to open, run one effect and close", "≤ 25", rig.wire.events.count("trip")
-    yield "connections for that", "≤ 2", rig.wire.events.count("connection")
+    yield "round trips to open, run one effect and close", rig.wire.events.count("trip")
+    yield "connections for that", rig.wire.events.count("connection")
 
 
 def light(rig: Rig) -> Lines:
@@ -111,11 +111,7 @@ def light(rig: Rig) -> Lines:
     rig.complete(web, "steadily", rig.size(20), 10)
     before = rig.server_seconds()
     rig.complete(web, "steadily", runs, 4)
-    yield (
-        "server CPU a run at 4 runs/s, ms",
-        "below both peers",
-        (rig.server_seconds() - before) / runs * 1000,
-    )
+    yield "server CPU a run at 4 runs/s, ms", (rig.server_seconds() - before) / runs * 1000
 
 
 def purge(rig: Rig) -> Lines:
@@ -129,23 +125,22 @@ def purge(rig: Rig) -> Lines:
     rig.wire.delay = 0.02
     purger("purge")
     *full, rest = (runs for (runs,) in rig.sql("SELECT count(*) FROM purged GROUP BY batch ORDER BY batch"))
-    yield "runs in a purge's smallest full batch, at 20 ms a round trip", "≥ 100", min(full, default=rest)
+    yield "runs in a purge's smallest full batch, at 20 ms a round trip", min(full, default=rest)
 
 
 def busy(rig: Rig) -> Lines:
     process = rig.process("open")
     rounds = [[process("busy", rig.size(500), sync) for sync in (False, True)] for _ in range(rig.size(5))]
-    yield "effects/s of one busy process", "", median(1 / wall for (wall, _), _ in rounds)
+    yield "effects/s of one busy process", median(1 / wall for (wall, _), _ in rounds)
     yield (
         "CPU of a `def` effect there, as a multiple of an async one's",
-        "",
         median(b / a for (_, a), (_, b) in rounds),
     )
 
 
 def limits(rig: Rig) -> Lines:
     workers, web, starts, takeovers = rig.workers(rig.size(6)), rig.process("open"), [], []
-    yield f"enqueue to result with {len(workers)} workers, median ms", "", web("latency", rig.size(40)) * 1000
+    yield f"enqueue to result with {len(workers)} workers, median ms", web("latency", rig.size(40)) * 1000
     for number in range(rig.size(8)):
         web("enqueue", f"lost:{number}", 0.0, _HOUR)
         time.sleep(random.uniform(0.2, 1.0))
@@ -154,7 +149,7 @@ def limits(rig: Rig) -> Lines:
         rig.sql(f"UPDATE effectlog.runs SET due_at = created_at - 60 WHERE {run}")
         rig.until(f"attempt > 0 FROM effectlog.runs WHERE {run}", 0.01)
         starts.append(time.monotonic() - began)
-    yield "start after a lost notification, slowest, ms", "≤ 2,000", max(starts) * 1000
+    yield "start after a lost notification, slowest, ms", max(starts) * 1000
     while len(workers) > 1:
         key = f"kill:{len(workers)}"
         run = f"FROM effectlog.runs JOIN effectlog.workers USING (owner) WHERE idempotency_key = '{key}'"
@@ -167,8 +162,8 @@ def limits(rig: Rig) -> Lines:
         owner.kill()
         rig.until(f"attempt = 2 FROM effectlog.runs WHERE idempotency_key = '{key}'", 0.003)
         takeovers.append(time.monotonic() - began)
-    yield "takeover after SIGKILL, median ms", "< 100", median(takeovers) * 1000
-    yield "the slowest of them, ms", "< 100", max(takeovers) * 1000
+    yield "takeover after SIGKILL, median ms", median(takeovers) * 1000
+    yield "the slowest of them, ms", max(takeovers) * 1000
 
 
 WITH_PEERS = (within, idle, claims, snapshot, connections, cold, light)

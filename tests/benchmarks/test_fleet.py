@@ -29,7 +29,6 @@ def test_each_line_gets_a_figure_and_a_missing_peer_is_named(rows: str) -> None:
     assert done.returncode == 0, done.stderr
     lines = [line.split("|")[1:-1] for line in done.stdout.splitlines()[2:] if line.startswith("|")]
     assert len(lines) >= len(rows.split())
-    assert all(
-        float(figure.replace(",", "")) > 0 for _, aim, figure in lines if aim.strip() not in ("0", "flat")
-    )
+    zeros = [what for what, figure in lines if float(figure.replace(",", "")) <= 0]
+    assert all("packets that wake it" in what or "server CPU for each" in what for what in zeros)
     assert all(f"not measured: {name} (pip install" in done.stdout for name in missing)
