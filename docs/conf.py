@@ -45,6 +45,7 @@ myst_heading_anchors = 6
 suppress_warnings = ["myst.header"]  # A page may skip a heading level, as on GitHub.
 smartquotes = False  # They would turn the two hyphens of an option into a dash.
 highlight_language = "text"
+copybutton_exclude = ".gp, .go"  # Of a terminal's text, copy neither the prompts nor the output.
 
 html_theme = "furo"
 html_theme_options = {

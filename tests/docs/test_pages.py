@@ -3,25 +3,17 @@ code's."""
 
 from __future__ import annotations
 
-import json
 import re
 import runpy
 import shlex
-import signal
-import socket
-import subprocess
-import sys
-import time
-from collections.abc import Iterator
-from contextlib import closing
 from functools import cache
-from http.client import HTTPConnection
 from pathlib import Path
 
 import click
 import pytest
 from support.platforms import KILLED
-from support.snippets import code_blocks, run_snippet, snippets
+from support.reader import is_shown, surprises
+from support.snippets import code_blocks, output_after, run_snippet, snippets
 from support.terminal import Terminal
 
 from effectlog.cli.main import command_line
@@ -32,7 +24,7 @@ PAGES = sorted((ROOT / "docs").glob("*.md"))
 PAPERS = [README, *PAGES, ROOT / "effectlog" / "llms.txt"]
 TEXTS = {paper: paper.read_text(encoding="utf-8") for paper in PAPERS}
 BLOCKS = [
-    pytest.param(code, id=f"{paper.name}:{line}")
+    pytest.param(code, output_after(code, text), id=f"{paper.name}:{line}")
     for paper, text in TEXTS.items()
     for line, code in snippets(text)
 ]
@@ -45,10 +37,29 @@ LINKS = [
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("code", BLOCKS)
-def test_a_snippet_runs_as_it_stands(code: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("code", "shown"), BLOCKS)
+def test_a_snippet_runs_and_prints_what_its_page_shows(code: str, shown: str, tmp_path: Path) -> None:
     done = run_snippet(code, tmp_path)
     assert done.returncode == 0, done.stderr
+    assert is_shown(done.stdout, shown or "…"), done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    "page", [page for page in PAGES if "```console" in TEXTS[page]], ids=lambda page: page.name
+)
+def test_a_reader_who_follows_a_page_sees_what_it_shows(page: Path, tmp_path: Path) -> None:
+    if found := list(surprises(TEXTS[page], tmp_path)):
+        pytest.fail("\n".join(found), pytrace=False)
+
+
+@pytest.mark.slow
+def test_the_reader_notices_a_second_charge_and_a_missing_one(tmp_path: Path) -> None:
+    page = "```py\n# shop.py\nprint('charged', 7)\n```\n```console\n"
+    commands = ["python shop.py", "python shop.py; python shop.py", "true"]
+    page += "".join(f"$ {command}\ncharged …\n" for command in commands) + "```\n"
+    assert [found.splitlines()[0][2:] for found in surprises(page, tmp_path)] == commands[1:]
 
 
 @cache
@@ -98,12 +109,6 @@ def test_the_first_example_sends_nothing_the_second_time(tmp_path: Path) -> None
     first, second = run_snippet(code, tmp_path), run_snippet(code, tmp_path)
     assert first.stdout.startswith("receipt for A-42 ch_")
     assert (second.returncode, second.stdout) == (0, "")
-
-
-def test_the_fail_over_prints_what_its_page_shows(tmp_path: Path) -> None:
-    page = TEXTS[ROOT / "docs" / "errors.md"]
-    ((_, code),) = snippets(page)
-    assert [run_snippet(code, tmp_path).stdout] == code_blocks(page, "text")
 
 
 START = ROOT / "docs" / "start.md"
@@ -164,101 +169,3 @@ def test_the_layers_that_the_page_shows_are_those_of_the_law() -> None:
     assert shown(r"^\| (`[^|]*) \|", core) == [
         {*one.split()} - {"__init__"} for one in law["FLOORS"]["_core"]
     ]
-
-
-# A run that waits under the old version of a task ends under the recipe of the page on code changes.
-
-OLD_VERSION = """
-from effectlog import EffectLog, blocking, durable_task
-from effectlog.store.sqlite import SqliteStore
-from effectlog.testing import MovableClock
-
-@durable_task(name="order")
-def order(order_id):
-    blocking.sleep("cool-off", 86_400)
-
-long_ago = MovableClock(1_000_000_000.0)  # The sleep can't end here, and is over in the next process.
-with EffectLog(SqliteStore("shop.db", clock=long_ago)) as log, log.sync.worker():
-    run = log.sync.enqueue(order.with_options(idempotency_key="A-1"), "A-1")
-    while run.record().state != "waiting":
-        pass
-"""
-AFTER_THE_DEPLOY = """
-from effectlog import EffectLog
-
-with EffectLog("shop.db") as log, log.sync.worker():
-    run = log.sync.find_run("order", "A-1")
-    run.result(timeout=30)
-    print([effect.key for effect in run.record().effects])
-"""
-
-
-@pytest.mark.slow
-def test_a_waiting_run_gets_no_effect_of_the_new_version(tmp_path: Path) -> None:
-    ((_, recipe),) = snippets(TEXTS[ROOT / "docs" / "code_changes.md"])
-    assert run_snippet(OLD_VERSION, tmp_path).returncode == 0
-    done = run_snippet(recipe + AFTER_THE_DEPLOY, tmp_path)
-    assert done.stdout == "['ship:A-1']\n", done.stderr
-
-
-# Who builds the guide's web application, kills it and starts it again, has each order once.
-
-GUIDE = TEXTS[ROOT / "docs" / "runs.md"]
-SOON = 30.0
-
-
-class Shop:
-    """The page's own code, behind a real server."""
-
-    def __init__(self, folder: Path) -> None:
-        (code,) = re.findall(
-            r"^```python\n((?:(?!^```).)*?FastAPI\(.*?)^```", GUIDE, re.DOTALL | re.MULTILINE
-        )
-        (folder / "shop.py").write_text(code)
-        self.socket = socket.create_server(
-            ("127.0.0.1", 0)
-        )  # Over all restarts, so that nobody takes its port.
-        self._folder = folder
-        self.terminal = Terminal(folder, str(folder / "shop.db"))
-        self.server = self.start()
-
-    def start(self) -> subprocess.Popen[bytes]:
-        command = [sys.executable, "-m", "uvicorn", "shop:app", "--fd", str(self.socket.fileno())]
-        self.server = subprocess.Popen(
-            [*command, "--log-level", "warning"], cwd=self._folder, pass_fds=[self.socket.fileno()]
-        )
-        return self.server
-
-    def order(self, name: str) -> str:
-        with closing(HTTPConnection(*self.socket.getsockname(), timeout=SOON)) as connection:
-            connection.request("POST", f"/orders/{name}")
-            return str(json.loads(connection.getresponse().read())["run"])
-
-    def states(self) -> dict[str, str]:
-        return {run["id"]: run["state"] for run in self.terminal("runs", "--json").json}
-
-
-@pytest.fixture
-def shop(tmp_path: Path) -> Iterator[Shop]:
-    shop = Shop(tmp_path)
-    yield shop
-    shop.server.kill()
-    shop.server.wait()
-    shop.socket.close()
-
-
-@pytest.mark.slow
-def test_each_order_is_one_run_whatever_is_killed(shop: Shop) -> None:
-    first = shop.order("A-1")
-    second = shop.order("A-2")
-    shop.server.send_signal(signal.SIGKILL)
-    shop.server.wait()
-    with shop.terminal.worker("--log", "shop:log", module="shop"):  # Beside the server, as the guide says.
-        shop.start()
-        assert shop.order("A-1") == first
-        until = time.monotonic() + SOON
-        while shop.states() != {first: "succeeded", second: "succeeded"}:
-            assert time.monotonic() < until
-    shop.server.send_signal(signal.SIGTERM)
-    assert shop.server.wait(SOON) in (0, -signal.SIGTERM)
-    assert shop.terminal("doctor").code == 0

@@ -5,33 +5,27 @@ from __future__ import annotations
 import os
 import queue
 import re
-import select
 import shlex
 import signal
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Iterator
 from pathlib import Path
 
 import httpx
 import pytest
 from support import ROOT
 from support.platforms import WINDOWS, Process
+from support.reader import SOON, Shell, steady_lines
 from support.snippets import code_blocks
 
 PAGE, ON_WINDOWS = (ROOT / "docs" / "quickstart.md").read_text(encoding="utf-8").split("## On Windows")
-SOON = 30.0
-VARYING = r"\b[0-9a-f]{8}(-[0-9a-f-]{27})?\b|\b\d+ s\b|\d{4}-\d\d-\d\d [\d:]+ UTC|(?<=127\.0\.0\.1:)\d+"
-"""Ids, ages, times and the port."""
 
 
 def comparable(text: str) -> list[str]:
     """The lines without what varies. Log lines come last, because they race with what a task prints."""
-    lines = [" ".join(re.sub(VARYING, "X", line).split()) for line in text.splitlines()]
-    return sorted(lines, key=lambda line: " effectlog: " in line)
+    return sorted(steady_lines(text), key=lambda line: " effectlog: " in line)
 
 
 def shows(output: str, shown: str) -> bool:
@@ -41,49 +35,16 @@ def shows(output: str, shown: str) -> bool:
     return all(any(re.fullmatch(pattern, line) for line in lines) for pattern in patterns)
 
 
-class Shell:
-    """One bash for the whole page. It writes to a terminal, where ``effectlog`` shortens ids."""
-
+class Bash(Shell):
     def __init__(self, folder: Path) -> None:
-        import termios
-
-        self._screen, terminal = os.openpty()
-        termios.tcsetwinsize(terminal, (40, 110))
-        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-        self._bash = subprocess.Popen(
-            ["bash"],
-            cwd=folder,
-            env={"PATH": path, "PYTHONUTF8": "1", "PYTHONWARNINGS": "error", "EFFECTLOG_UI_PORT": "0"},
-            stdin=subprocess.PIPE,
-            stdout=terminal,
-            stderr=terminal,
-            bufsize=0,
-            start_new_session=True,
-        )
-        os.close(terminal)
-        self.transcript = ""
-        self.paste("""trap 'echo "[status $?]"' ERR""")
+        super().__init__(folder)
+        self.enter("""export PYTHONWARNINGS=error; trap 'echo "[status $?]"' ERR""")
 
     def paste(self, commands: str, shown: str = "") -> str:
         """The output, once the commands have returned and the lines that the page shows have appeared."""
-        assert self._bash.stdin is not None
-        self._bash.stdin.write(f"{commands}\necho '[returned]'\n".encode())
-        return self._read(lambda output: "[returned]" in output and shows(output, shown))
-
-    def _read(self, complete: Callable[[str], bool]) -> str:
-        written, until = b"", time.monotonic() + SOON
-        while not complete(output := written.decode(errors="replace")):
-            ready, _, _ = select.select([self._screen], [], [], max(0, until - time.monotonic()))
-            assert ready, f"the page shows something else than:\n{output}"
-            written += os.read(self._screen, 65536)
-        self.transcript += output
+        output = self.enter(commands, lambda output: shows(output, shown))
+        assert shows(output, shown), f"the page shows something else than:\n{output}"
         return output
-
-    def close(self) -> None:
-        with suppress(ProcessLookupError):
-            os.killpg(self._bash.pid, signal.SIGKILL)
-        self._bash.communicate()
-        os.close(self._screen)
 
 
 class WindowsShell:
@@ -151,14 +112,14 @@ class WindowsShell:
 
 
 @pytest.fixture
-def shell(tmp_path: Path) -> Iterator[Shell | WindowsShell]:
-    shell = (WindowsShell if WINDOWS else Shell)(tmp_path)
+def shell(tmp_path: Path) -> Iterator[Bash | WindowsShell]:
+    shell = (WindowsShell if WINDOWS else Bash)(tmp_path)
     yield shell
     shell.close()
 
 
 @pytest.mark.slow
-def test_the_page_can_be_followed_from_top_to_bottom(shell: Shell, tmp_path: Path) -> None:
+def test_the_page_can_be_followed_from_top_to_bottom(shell: Bash, tmp_path: Path) -> None:
     (script,) = code_blocks(PAGE, "py")
     (tmp_path / "shop.py").write_text(script, encoding="utf-8")
     # Blocks with their output, and the commands that stand in a sentence.

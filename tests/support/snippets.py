@@ -24,6 +24,12 @@ def snippets(page: str) -> Iterator[tuple[int, str]]:
         yield page[: match.start()].count("\n") + 2, match[1]
 
 
+def output_after(code: str, page: str) -> str:
+    """The ``text`` block that directly follows a program, or nothing."""
+    found = re.search(re.escape(code) + r"```\n+```text\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+    return found[1] if found else ""
+
+
 def run_snippet(
     code: str, folder: Path, environment: dict[str, str] | None = None
 ) -> subprocess.CompletedProcess[str]:

@@ -1,0 +1,42 @@
+"""A run that waits under the old version of a task ends under the recipe of the page on code changes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from support.snippets import run_snippet, snippets
+
+ROOT = Path(__file__).parents[2]
+
+OLD_VERSION = """
+from effectlog import EffectLog, blocking, durable_task
+from effectlog.store.sqlite import SqliteStore
+from effectlog.testing import MovableClock
+
+@durable_task(name="order")
+def order(order_id):
+    blocking.sleep("cool-off", 86_400)
+
+long_ago = MovableClock(1_000_000_000.0)  # The sleep can't end here, and is over in the next process.
+with EffectLog(SqliteStore("shop.db", clock=long_ago)) as log, log.sync.worker():
+    run = log.sync.enqueue(order.with_options(idempotency_key="A-1"), "A-1")
+    while run.record().state != "waiting":
+        pass
+"""
+AFTER_THE_DEPLOY = """
+from effectlog import EffectLog
+
+with EffectLog("shop.db") as log, log.sync.worker():
+    run = log.sync.find_run("order", "A-1")
+    run.result(timeout=30)
+    print([effect.key for effect in run.record().effects])
+"""
+
+
+@pytest.mark.slow
+def test_a_waiting_run_gets_no_effect_of_the_new_version(tmp_path: Path) -> None:
+    ((_, recipe),) = snippets((ROOT / "docs" / "code_changes.md").read_text(encoding="utf-8"))
+    assert run_snippet(OLD_VERSION, tmp_path).returncode == 0
+    done = run_snippet(recipe + AFTER_THE_DEPLOY, tmp_path)
+    assert done.stdout == "['ship:A-1']\n", done.stderr
