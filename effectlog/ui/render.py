@@ -17,10 +17,10 @@ from effectlog._base.model import RunState
 from effectlog._base.printable import counted, listed, moment, printable
 from effectlog._core.keys import operation_id
 from effectlog._core.runs.records import jsonable
+from effectlog._tools.operator import words
 from effectlog._tools.operator.formats import ago, effect_state, pace, why_replayed
 from effectlog.log import EffectLog
 from effectlog.store.protocol import RunFilter
-from effectlog.ui import words
 from effectlog.ui.access import Action, Visitor, digest
 
 _MOST_NEEDY = 99

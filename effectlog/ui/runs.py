@@ -25,13 +25,13 @@ from effectlog._core.runs.service import RunService, side_by_side
 from effectlog._tools.operator.parsing import read_id
 from effectlog._tools.operator.run_notes import notes_about
 from effectlog._tools.operator.run_search import ids_like, may_name_a_run, runs_keyed_like
+from effectlog._tools.operator.words import error_text
 from effectlog.errors import ActionRefused, NotInDoubt
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredSummary
 from effectlog.ui.access import Action, Visitor, agreed, digest, fields, number
 from effectlog.ui.overview import MOST, Cause, cause_of, count
 from effectlog.ui.render import page, redirect
-from effectlog.ui.words import error_text
 
 _PAGE = 50
 

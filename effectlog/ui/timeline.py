@@ -12,7 +12,7 @@ from typing import NamedTuple
 from effectlog._base.model import MarkKind, RunRecord
 from effectlog._base.printable import counted
 from effectlog._tools.operator.formats import effect_state
-from effectlog.ui.words import plain
+from effectlog._tools.operator.words import plain
 
 _NARROWEST = 0.8
 """The minimum width that keeps a bar visible, as a percentage of the axis."""

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from effectlog import Destination, EffectLog, RunHeld, durable_task, effect
+from effectlog._tools.operator import words
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing.clock import MovableClock
-from effectlog.ui import words
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

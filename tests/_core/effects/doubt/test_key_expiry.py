@@ -256,7 +256,7 @@ async def test_the_horizon_is_looked_at_again_right_before_the_call(path: str, u
 async def test_the_page_rewords_the_horizon(
     path: str, until: Any, kind: Any, later: float, expected: str
 ) -> None:
-    from effectlog.ui.words import error_text  # The other tests run without the page's libraries.
+    from effectlog._tools.operator.words import error_text  # The other tests run without the page's libraries.
 
     clock = MovableClock()
     run_id = await lost(path, clock)
