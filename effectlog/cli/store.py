@@ -69,6 +69,9 @@ def backup(cli: Invocation, file: str) -> None:
 
 _ENDED = tuple(state for state in RunState if state.ended)
 _COUNTED = 10_000
+_FREES_KEYS = (
+    "effectlog: warning: without --keep-keys, a late repeat of a purged run is executed again, and pays again"
+)
 
 
 @command
@@ -98,11 +101,14 @@ def purge(cli: Invocation, older_than: str, state: str | None, keep_keys: float 
                 f"nothing was purged: --older-than {ambiguity}. It would forget {loss}, {risk}. Add --yes to "
                 "purge anyway"
             )
+        if keep_keys is None:
+            echo(_FREES_KEYS, err=True)
         if not cli.as_json:
             echo(f"purging runs that ended more than {in_words(age)} ago", err=True)
         counter = show_count if sys.stderr.isatty() else None
-        say = partial(echo, err=True)
-        return await log.run_service.purge(age, states, counter, keep_keys, say, say)
+        return await log.run_service.purge(
+            age, states, counter, keep_keys, say=lambda _already_said: None, tell=partial(echo, err=True)
+        )
 
     count = cli.write(remove)
     cli.report({"purged": count}, f"{counted(count, 'run')} purged")

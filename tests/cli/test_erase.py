@@ -43,10 +43,10 @@ def test_purge_keeps_keys_or_says_that_it_frees_them(terminal):
     run_id = cancelled(terminal, "a b")
     assert "shorter" in terminal.inside("purge", "--older-than", "2d", "--keep-keys", "1d").err
     done = terminal.inside("purge", "--older-than", "0s", "--keep-keys", "400d")
-    assert (done.out, "freed" in done.err) == ("1 run purged\n", False)
+    assert (done.out, "warning" in done.err) == ("1 run purged\n", False)
     cancelled(terminal, "c")
     done = terminal.inside("purge", "--older-than", "0s", "--json")
-    assert (done.json, done.err.count("freed 1 run key")) == ({"purged": 1}, 1)
+    assert (done.json, done.err.count("--keep-keys")) == ({"purged": 1}, 1)
     repeat = terminal.inside("enqueue", "shop_app:fails", "[1]", "--key", "a b", "--json").json
     assert (repeat["id"], repeat["state"], repeat["purged"]) == (run_id, "cancelled", True)
     assert "only looks like" in terminal.inside("enqueue", "shop_app:fails", "[1]", "--key", "a\xa0b").err
