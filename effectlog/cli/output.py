@@ -7,6 +7,7 @@ import shutil
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import compress
 from typing import IO, Any
 
 import click
@@ -70,7 +71,7 @@ def confirm(warning: str, question: str) -> None:
 # --- Tables -------------------------------------------------------------------------------------------------
 
 _GAP = "  "
-_NARROWEST = 12
+_NARROWEST = 11
 _WIDEST = 60
 """Maximum width to which cells are padded when the output is not a terminal."""
 _ID_END = 8
@@ -97,6 +98,10 @@ class Column:
     title: str
     flexible: bool = False
     right: bool = False
+    keeps_end: bool = False
+    """Whether a cell is truncated in the middle, because values often differ only at their end."""
+    optional: bool = False
+    """Whether the column is left out if truncating doesn't make the table fit."""
 
 
 def table(columns: Sequence[Column], rows: Iterable[Sequence[Any]], *, indent: str = "") -> str:
@@ -104,29 +109,37 @@ def table(columns: Sequence[Column], rows: Iterable[Sequence[Any]], *, indent: s
     cells = [[one_line("" if cell is None else cell) for cell in row] for row in rows]
     widths = [max([len(column.title), *(len(row[i]) for row in cells)]) for i, column in enumerate(columns)]
     cut = is_terminal()
-    if cut:
-        _fit(columns, widths, width() - len(indent))
-    else:
+    kept = [not column.optional for column in columns]
+    if not cut:
         widths = [min(wide, _WIDEST) for wide in widths]
+    elif not _fit(columns, widths, width() - len(indent)) and not all(kept):
+        return table([*compress(columns, kept)], ([*compress(row, kept)] for row in cells), indent=indent)
     lines = [[column.title for column in columns], *cells]
     return "\n".join(indent + _line(columns, widths, line, cut=cut) for line in lines)
 
 
-def _fit(columns: Sequence[Column], widths: list[int], room: int) -> None:
-    """Narrow the widest flexible column, one character at a time, until the table fits."""
+def _fit(columns: Sequence[Column], widths: list[int], room: int) -> bool:
+    """Narrow the widest flexible column, one character at a time, and return whether the table fits."""
     flexible = [i for i, column in enumerate(columns) if column.flexible]
     for i in flexible:
         widths[i] = min(widths[i], room)  # Avoids millions of iterations below for a huge value.
     while sum(widths) + len(_GAP) * (len(widths) - 1) > room:
         widest = max(flexible, key=lambda i: widths[i], default=None)
         if widest is None or widths[widest] <= _NARROWEST:
-            return
+            return False
         widths[widest] -= 1
+    return True
+
+
+def _truncated(cell: str, wide: int, column: Column) -> str:
+    if column.keeps_end and len(cell) > wide:
+        return shortened(cell, wide - wide // 2) + cell[-(wide // 2) :]
+    return shortened(cell, wide)
 
 
 def _line(columns: Sequence[Column], widths: Sequence[int], cells: Sequence[str], *, cut: bool) -> str:
     parts = [
-        f"{shortened(cell, wide) if cut else cell:{'>' if column.right else '<'}{wide}}"
+        f"{_truncated(cell, wide, column) if cut else cell:{'>' if column.right else '<'}{wide}}"
         for column, wide, cell in zip(columns, widths, cells, strict=True)
     ]
     return _GAP.join(parts).rstrip()

@@ -26,10 +26,11 @@ from effectlog._tools.operator.formats import ago, span
 from effectlog._tools.operator.run_notes import Notes, notes_about
 from effectlog._tools.operator.run_search import check_key, run_id_of
 from effectlog._tools.operator.undo_progress import check_undoable
+from effectlog._tools.operator.words import run_key
 from effectlog.cli.command import Invocation, View, command
 from effectlog.cli.json_output import dumps, dumps_each
 from effectlog.cli.options import limit_option, print_parsed_times, time_option, watch_option
-from effectlog.cli.output import Column, Failure, confirm, discard_output, echo, short_id, table
+from effectlog.cli.output import Column, Failure, confirm, discard_output, echo, is_terminal, short_id, table
 from effectlog.cli.run_name import RunName
 from effectlog.errors import ActionRefused, EffectLogError, RunNotFound
 from effectlog.log import EffectLog
@@ -41,10 +42,11 @@ _COLUMNS = (
     Column("RUN"),
     Column("STATE"),
     Column("TASK", flexible=True),
-    Column("AGE", right=True),
-    Column("ATT", right=True),
-    Column("REQ", right=True),
-    Column("DONE", right=True),
+    Column("AGE", right=True, optional=True),
+    Column("ATT", right=True, optional=True),
+    Column("REQ", right=True, optional=True),
+    Column("DONE", right=True, optional=True),
+    Column("KEY", flexible=True, keeps_end=True),
     Column("NOTE", flexible=True),
 )
 _STATES = click.Choice([state.value for state in RunState])
@@ -83,7 +85,7 @@ def _filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
 @click.option("--before", metavar="RUN", help="Only runs created before this run, to get the next page.")
 @watch_option
 def runs(cli: Invocation, filters: RunFilters, limit: int, before: str | None, watch: bool) -> None:
-    """List runs, newest first, with their numbers of attempts, requests and completed effects.
+    """List runs, newest first, with their keys and their numbers of attempts, requests and completed effects.
 
     --json prints each run's full record. Combined with --watch, it omits values and history.
     """
@@ -141,7 +143,7 @@ def _one_by_one(runs: list[RunRecord]) -> Iterator[RunRecord]:
 
 
 def _row(listed: StoredSummary, notes: Notes) -> tuple[object, ...]:
-    summary = run_summary(listed)
+    summary, key = run_summary(listed), listed.idempotency_key or "-"
     return (
         short_id(summary.id),
         summary.state,
@@ -150,6 +152,7 @@ def _row(listed: StoredSummary, notes: Notes) -> tuple[object, ...]:
         listed.attempts,
         listed.requests,
         listed.completed,
+        run_key(key) if is_terminal() else key,
         notes.about(listed),
     )
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 import time
 from datetime import UTC, datetime, timedelta
@@ -123,3 +124,30 @@ async def test_a_run_from_before_the_clock_was_set_back_has_no_negative_age(term
     connection.close()
     (_, line) = terminal.inside("runs").out.splitlines()
     assert " 0 s " in line
+
+
+LONG_KEY = f"order:{'x' * 200}:A-17"
+
+
+@pytest.fixture
+def keyed(terminal):
+    with terminal.log() as log:
+        for key in (LONG_KEY, None, "order:A-1"):
+            log.sync.enqueue(shop_app.fails.with_options(idempotency_key=key), 1)
+    return terminal
+
+
+def test_a_pipe_gets_each_whole_run_key_before_the_note(keyed):
+    titles, *rows = (re.split("  +", line) for line in keyed("runs").out.splitlines())
+    assert titles == ["RUN", "STATE", "TASK", "AGE", "ATT", "REQ", "DONE", "KEY", "NOTE"]
+    assert [row[7] for row in rows] == ["order:A-1", "-", LONG_KEY]
+
+
+@pytest.mark.parametrize("columns", [60, 80, 120])
+def test_a_long_run_key_keeps_both_ends_and_a_narrow_terminal_drops_the_numbers(keyed, monkeypatch, columns):
+    monkeypatch.setattr(output, "width", lambda: columns)
+    lines = keyed.inside("runs").out.splitlines()
+    assert max(map(len, lines)) <= columns
+    assert ("ATT" in lines[0]) is (columns >= 80)
+    assert " order:A-1" in lines[1]
+    assert re.search(r" order:?x*…x*:A-17", lines[3])
