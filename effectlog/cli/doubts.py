@@ -22,6 +22,7 @@ from effectlog._core.runs.run import served_tasks
 from effectlog._tools.operator.doubts import Asked, count_doubts, expected, like_earlier, looked_up
 from effectlog._tools.operator.doubts import ask as look_up_again
 from effectlog._tools.operator.formats import ago, span
+from effectlog._tools.operator.words import plain
 from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import (
@@ -293,7 +294,7 @@ def _contract_lines(doubt: DoubtRecord) -> Iterator[str]:
         yield "  contract       none declared"
         return
     account = "" if doubt.account is None else f" (account {one_line(doubt.account)})"
-    yield f"  contract       {one_line(doubt.effect.destination)}{account}: a repeat {doubt.repeat}"
+    yield f"  contract       {one_line(doubt.effect.destination)}{account}: a repeat {plain(doubt.repeat)}"
     if doubt.how_to_ask:
         yield f"  how to check   {one_line(doubt.how_to_ask)}"
     if doubt.source:
@@ -308,9 +309,9 @@ def _what_next(doubt: DoubtRecord, commands: Suggested) -> Iterator[str]:
             return
     yield "  Check at the destination, then record the outcome (replace YOU with your name):"
     for choice in doubt.choices:
-        yield f"  {choice.means}"
+        yield f"  {plain(choice.means)}"
         if choice.answer == "not_applied":
-            yield f"  (safe {_safe(choice)})"
+            yield f"  (safe {plain(_safe(choice))})"
         seen = f"--if-requests {doubt.effect.requests} --by YOU{commands.store}"
         option = _OPTIONS.get(choice.answer) or commands.applied(doubt.effect.name)
         yield f"    {effect_command('resolve', doubt.run_id, doubt.effect.key, f'{option} {seen}')}"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
@@ -44,6 +43,7 @@ from effectlog._tools.operator.formats import (
 )
 from effectlog._tools.operator.run_notes import notes_about, wait_of
 from effectlog._tools.operator.undo_progress import Progress, progress_of
+from effectlog._tools.operator.words import explained, value_text
 from effectlog.cli.approvals import question_lines
 from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.doubts import Suggested, doubt_lines, suggested
@@ -225,7 +225,7 @@ def _head(record: RunRecord, around: _RunContext) -> Iterator[str]:
         ("state", record.state + (" (a dead letter)" if record.dead_letter else "")),
         ("args", ", ".join(f"{name}={_value_text(value)}" for name, value in _arguments(record).items())),
         ("result", _value_text(record.result) if record.state == "succeeded" else None),
-        ("error", record.error and f"{record.error.type}: {record.error.message}"),
+        ("reason" if record.state is RunState.HELD else "error", error_text(record.error)),
         ("undo", around.undo and around.undo.text),
         ("key", record.idempotency_key),
         ("correlation", record.correlation_id),
@@ -329,7 +329,7 @@ def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
     approvals = (
         (
             q.effect_key,
-            q.answer or "void",
+            q.answer or explained("void"),
             moment(q.answered_at),
             q.by,
             q.text if q.reason is None else f"{q.text} {q.reason}",
@@ -352,7 +352,7 @@ def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
 
 def _value_text(value: object) -> str:
     """Format a value as JSON, truncated if it would fill the screen."""
-    text = json.dumps(jsonable(value), ensure_ascii=False)
+    text = value_text(value)
     if len(text) <= _NEWEST * width():
         return text
     return f"{text[: width() // 2]}… ({size(len(text))}; whole with --json)"
@@ -374,9 +374,9 @@ def _outcome(attempt: AttemptRecord) -> str:
 
 def _attempt(same: Sequence[AttemptRecord]) -> tuple[object, ...]:
     last = same[-1]
-    number, outcome, took = str(last.number), _outcome(last), ""
+    number, outcome, took = str(last.number), explained(_outcome(last)), ""
     if len(same) > 1:
-        number, outcome = f"{same[0].number}-{number}", f"{outcome} {len(same)} times"
+        number, outcome = f"{same[0].number}-{number}", f"{_outcome(last)} {len(same)} times"
     elif last.ended_at is not None:
         took = span((last.ended_at - last.started_at).total_seconds())
     return number, outcome, moment(last.started_at), took, last.worker, error_text(last.error)
@@ -390,7 +390,8 @@ def _effect(effect: EffectRecord) -> tuple[object, ...]:
 
 def _mark(mark: MarkRecord) -> tuple[object, ...]:
     value = moment(mark.value) if isinstance(mark.value, datetime) else _value_text(mark.value)
-    return mark.key, mark.kind, moment(mark.at), mark.by, "" if mark.kind is MarkKind.OVER else value
+    shown = "" if mark.kind is MarkKind.OVER else value
+    return mark.key, explained(mark.kind), moment(mark.at), mark.by, shown
 
 
 def _notes(effect: EffectRecord) -> Iterator[str]:

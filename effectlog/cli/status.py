@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -18,7 +19,7 @@ from effectlog._tools.operator.workers import WorkerFacts
 from effectlog.cli.command import Invocation, command, load
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import module_option, usage_of
-from effectlog.cli.output import Column, Failure, echo, stderr_is_stdout, table
+from effectlog.cli.output import Column, Failure, echo, is_terminal, stderr_is_stdout, table, width
 from effectlog.codec import JsonCodec
 
 _COMMAND = re.compile(
@@ -79,23 +80,38 @@ def _compare_code(cli: Invocation, modules: tuple[str, ...], retired: tuple[str,
         load(module)
     found = cli.read_as_it_is(lambda store: compare(store, retired, cli.codec))
     lines = [f"compared {counted(found.compared, 'unfinished or failed run')} with the code"]
-    lines += [f"left out: {runs}" for runs in found.left_out]
-    lines += [f"! {problem}" for problem in found.problems] or ["no problem found"]
-    cli.report(found, "\n".join(map(one_line, lines)))
+    lines += [f"left out: {one_line(runs)}" for runs in found.left_out]
+    lines += [_problem(problem) for problem in found.problems] or ["no problem found"]
+    cli.report(found, "\n".join(lines))
     _fail_for(cli, found.problems)
 
 
 def _fail_for(cli: Invocation, problems: list[str]) -> None:
     if problems:
         count = f"{counted(len(problems), 'problem')} found"
-        # Repeat the problems on standard error, because a scheduled job may capture only that stream.
-        raise Failure(count if stderr_is_stdout() and not cli.as_json else f"{count}: {'; '.join(problems)}")
+        # A scheduled job may capture only standard error, but a person has just read the problems.
+        seen = is_terminal() or sys.stderr.isatty() or (stderr_is_stdout() and not cli.as_json)
+        raise Failure(count if seen else f"{count}: {'; '.join(problems)}")
+
+
+def _problem(text: str) -> str:
+    """Give each sentence a line, and wrap it in a terminal. A command stays whole, so it can be pasted."""
+    lines = ["!"]
+    for match in re.finditer(rf"\(?{_COMMAND.pattern}\S*|\S+", one_line(text)):
+        word, line = match[0], lines[-1]
+        new_sentence = line.endswith(".") and not word[0].islower()
+        if new_sentence or (is_terminal() and len(line) + len(word) >= width()):
+            lines.append(" ")
+        lines[-1] += f" {word}"
+    return "\n".join(lines)
 
 
 def _report(found: Health) -> str:
-    """Format the health report as text."""
+    """Format the verdict and the problems, then the runs and workers, and last the store's details."""
+    count = len(found.problems)
+    verdict = f"{counted(count, 'problem') if count else 'nothing'} need{'' if count > 1 else 's'} a person"
     counts = " · ".join(f"{state} {found.states.get(state, 0):,}" for state in RunState)
-    parts = [_facts(found.store | found.clock), f"{'runs':<14}{counts}"]
+    parts = [verdict, *map(_problem, found.problems), f"{'runs':<14}{counts}"]
     if found.pending:
         parts.append(table(_PENDING, [_pending(row) for row in found.pending]))
     parts.append(table(_WORKERS, [_worker(row) for row in found.workers]) if found.workers else "no workers")
@@ -103,9 +119,7 @@ def _report(found: Health) -> str:
         parts.append(f"paused schedules  {one_line(', '.join(found.paused))}")
     if found.oldest_doubt_at is not None:
         parts.append(f"oldest doubt  {moment(found.oldest_doubt_at)} ({ago(found.oldest_doubt_at)})")
-    parts.append(
-        "\n".join(f"! {one_line(problem)}" for problem in found.problems) or "nothing needs a person"
-    )
+    parts.append(_facts(found.store | found.clock))
     return "\n\n".join(parts)
 
 

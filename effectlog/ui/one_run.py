@@ -15,13 +15,12 @@ from effectlog._core.runs.service import RunService
 from effectlog._tools.operator.formats import ago, effect_state, totals
 from effectlog._tools.operator.run_notes import notes_about, wait_of
 from effectlog._tools.operator.undo_progress import progress_of
-from effectlog._tools.operator.words import plain
+from effectlog._tools.operator.words import plain, why_no_retry
 from effectlog.clock import utc
 from effectlog.errors import RunNotFound
 from effectlog.log import EffectLog
 from effectlog.store.rows import StoredSummary
 from effectlog.ui.access import Action, Visitor
-from effectlog.ui.overview import why_no_retry
 from effectlog.ui.render import page
 from effectlog.ui.timeline import Timeline
 

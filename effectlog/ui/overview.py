@@ -12,15 +12,14 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from effectlog._base.error_info import is_final, type_name
 from effectlog._base.model import ErrorInfo, RunState, error_path
 from effectlog._core.runs.records import folded
 from effectlog._core.runs.service import RunService
 from effectlog._core.worker.worker_status import worker_of
 from effectlog._tools.doctor.examination import about_unreadable, unreadable
+from effectlog._tools.operator.words import why_no_retry
 from effectlog._tools.operator.workers import known_tasks, pauses, unserved_queues, workers_of
 from effectlog.clock import utc
-from effectlog.errors import EffectRejected
 from effectlog.log import EffectLog
 from effectlog.store.protocol import FailureRow, RunFilter
 from effectlog.ui.access import Action, Visitor, digest, fields
@@ -214,15 +213,6 @@ async def _is_permanent(log: RunService, cause: Cause) -> bool:
     """Whether a retry would only repeat the cause, judged by its newest run."""
     newest = await log.engine.read(log.engine.store.summary(cause.rows[0].id))
     return newest is not None and bool(why_no_retry(newest.row.error))
-
-
-def why_no_retry(error: ErrorInfo | None) -> str:
-    """Explain why a retry would end with this error again, or return "" if it could help."""
-    if error is not None and error.type == type_name(EffectRejected):
-        return "an effect was not approved. To send it anyway, start a new run for what is left to do"
-    if is_final(error):
-        return "an effect has failed permanently. Start a new run, with another key, for what is left to do"
-    return ""
 
 
 def _by_cause(failures: Iterable[FailureRow]) -> list[Cause]:

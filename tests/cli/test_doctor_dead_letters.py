@@ -38,7 +38,7 @@ async def test_a_dead_letter_counts_until_it_is_retried_or_purged(there):
     found = there.inside("doctor")
     assert found.code == 1
     assert "2 dead letters: shop_app.fails (2)" in found.out
-    assert "completed effects are not sent again\n" in found.out
+    assert "completed effects are not sent again.\n" in found.out
     assert "nothing needs a person" not in found.out
     assert there.inside("doctor", "--json").json["dead_letters"] == {"shop_app.fails": 2}
     assert there.inside("doctor", "--since", "0s").code == 0

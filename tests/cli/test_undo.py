@@ -70,7 +70,7 @@ async def test_show_follows_an_undo_from_its_request_to_its_end(terminal) -> Non
         assert begun.out == f"run {run_id} is being undone by run {child.id}\n"
         assert "the undo waits for a worker" in begun.err
         assert "being undone; LookupError" in terminal.inside("runs").out
-        assert "Undo has begun for 1 of the newest" in " ".join(terminal.inside("doctor").out.split())
+        assert "Undo has begun for 1 run" in " ".join(terminal.inside("doctor").out.split())
         assert "already has its undo" in terminal.inside("undo", run_id, "--by", "bob").out
         shown = terminal.inside("show", run_id).out
         assert "undo        being undone\n" in shown

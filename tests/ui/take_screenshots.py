@@ -96,7 +96,9 @@ async def play(log: EffectLog) -> str:
 
 async def main() -> None:
     """Play, then look."""
-    steady_name = patch("effectlog._tools.operator.words.store_name", return_value="sqlite:////srv/shop/orders.db")
+    steady_name = patch(
+        "effectlog._tools.operator.words.store_name", return_value="sqlite:////srv/shop/orders.db"
+    )
     with TemporaryDirectory() as folder, steady_name:
         async with EffectLog(f"{folder}/shop.db") as log:
             run_id = await play(log)

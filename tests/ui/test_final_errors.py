@@ -33,7 +33,20 @@ async def test_a_retry_is_offered_only_if_it_could_help(log: EffectLog, desk: An
         text = (await desk().get(path)).text
         assert ("/retry" in text, "a new run" in text) == (not final, final)
     health = await examine(log.run_service, timedelta(days=1))
-    assert ("A retry won't help 1 of" in " ".join(health.problems)) == final
+    (advice,) = health.problems
+    assert ("retry" in advice, "a new run" in advice) == (not final, final)
+
+
+async def test_a_declined_card_gets_advice_and_no_red_button(log: EffectLog, desk: Any) -> None:
+    with pytest.raises(RunFailed) as failed:
+        await log.run(order, True)
+    client, run = desk(extra_actions=["erase"]), f"/runs/{failed.value.run_id}"
+    assert ">View<" in (await client.get("/")).text
+    for path in ("/runs?state=failed", run):
+        text = (await client.get(path)).text
+        assert f'<a class="quiet" href="{run}/erase">' in text
+        assert "danger" not in text
+    assert "calling the task again, which also repeats the effects that completed here" in text
 
 
 @effect(key="charge:{provider}", not_applied=ConnectionRefusedError, in_doubt="resend")

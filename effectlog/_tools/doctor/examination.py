@@ -8,9 +8,8 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from effectlog._base.error_info import is_final
 from effectlog._base.model import UNREADABLE_HERE, LimitRecord, MarkKind, RunState, RunSummary
-from effectlog._base.printable import ONLY_REPLAYED, counted, moment, sent_by_retry, shell_word
+from effectlog._base.printable import counted, listed, moment, sent_by_retry, shell_word
 from effectlog._core.engine.engine import Engine
 from effectlog._core.features.approvals.answers import open_questions
 from effectlog._core.features.children.tree import aftermath_among
@@ -20,6 +19,7 @@ from effectlog._core.runs.service import RunService
 from effectlog._core.worker.worker_status import worker_of
 from effectlog._tools.operator.formats import size, span
 from effectlog._tools.operator.undo_progress import undos_of
+from effectlog._tools.operator.words import why_no_retry
 from effectlog._tools.operator.workers import (
     NEWEST,
     SlotUsage,
@@ -140,6 +140,8 @@ async def examine(log: RunService, since: timedelta) -> Health:
         for one in left
         if one.run.state is RunState.FAILED and (one.run.finished_at or 0.0) >= failed_after
     ]
+    dead_letters = await log.engine.read(log.engine.reads.dead_letters(failed_after))
+    undone, final = await _past_retrying(log, failed_after) if dead_letters else (0, 0)
     found = Health(
         store={name: value for name, value in health.items() if name not in _APART},
         clock={"clock": health.get("clock"), "wall": utc(now)},
@@ -149,9 +151,9 @@ async def examine(log: RunService, since: timedelta) -> Health:
         stuck=tuple(run.id for run in lapsed),
         held=tuple(run.row.id for run in await log.find(RunFilter(RunState.HELD))),
         oldest_doubt_at=None if doubt is None else utc(doubt),
-        dead_letters=(dead_letters := await log.engine.read(log.engine.reads.dead_letters(failed_after))),
+        dead_letters=dead_letters,
         dead_in_doubt=len(dead),
-        dead_undone=await _count_undone(log, failed_after) if dead_letters else 0,
+        dead_undone=undone,
         doubts=len(left),
         questions=len(await open_questions(log.engine)),
         aftermath=await aftermath_among(log, RunFilter(RunState.FAILED), limit=_DEAD)
@@ -168,19 +170,16 @@ async def examine(log: RunService, since: timedelta) -> Health:
         paused_destinations=await pauses(log),
         unserved_queues=unserved_queues(workers),
     )
-    final = await _count_final(log, failed_after) if dead_letters else 0
     found.problems.extend(problems(found, now, _since_option(since), final))
     return found
 
 
-async def _count_undone(log: RunService, failed_after: float) -> int:
-    newest = [run.row for run in await log.find(RunFilter(RunState.FAILED, limit=_DEAD))]
-    return len(await undos_of(log, (run for run in newest if (run.finished_at or 0.0) >= failed_after)))
-
-
-async def _count_final(log: RunService, failed_after: float) -> int:
-    newest = [run.row for run in await log.find(RunFilter(RunState.FAILED, limit=_DEAD))]
-    return sum(is_final(run.error) for run in newest if (run.finished_at or 0.0) >= failed_after)
+async def _past_retrying(log: RunService, failed_after: float) -> tuple[int, int]:
+    """Count the newest dead letters that have an undo, and the others that a retry can't help."""
+    newest = await log.find(RunFilter(RunState.FAILED, limit=_DEAD))
+    recent = [run.row for run in newest if (run.row.finished_at or 0.0) >= failed_after]
+    undos = await undos_of(log, recent)
+    return len(undos), sum(bool(why_no_retry(run.error)) for run in recent if run.id not in undos)
 
 
 def _since_option(span: timedelta) -> str:
@@ -299,18 +298,23 @@ def _dead_letters(found: Health, since: str, final: int) -> str:
     count = sum(found.dead_letters.values())
     if not count:
         return ""
-    tasks = ", ".join(f"{task} ({number})" for task, number in found.dead_letters.items())
-    text = (
-        f"{counted(count, 'dead letter')}: {tasks}: 'effectlog runs --state failed' shows why, and "
-        "'effectlog erase RUN' dismisses one; fix the "
-        f"cause, then 'effectlog retry --state failed --since {since}' tries them again: "
-        f"{sent_by_retry(found.dead_in_doubt)}"
-    )
-    if final:
-        text += f". A retry won't help {final:,} of the newest, where {ONLY_REPLAYED}"
+    tasks = listed([f"{task} ({number})" for task, number in found.dead_letters.items()], _NAMED)
+    among = " run" if count == 1 else " of them" if count <= _DEAD else " of the newest"
+    said = [f"{counted(count, 'dead letter')}: {tasks}", "'effectlog runs --state failed' shows why"]
+    if found.aftermath is not None:
+        said.append(f"Look first: {found.aftermath}")
     if found.dead_undone:
-        text += f". Undo has begun for {found.dead_undone:,} of the newest; those are over, and a retry skips them"
-    return text if found.aftermath is None else f"{text}. But look first: {found.aftermath}"
+        said.append(f"Undo has begun for {found.dead_undone}{among}: 'effectlog show RUN' says how far it is")
+    if final:
+        said.append(f"{final}{among} ended with a permanent error or a rejection")
+        said.append("Only a new run, with another key, gets past that, and it repeats completed effects")
+    if (over := final + found.dead_undone) < count:
+        fix = "For the others, fix" if over else "Fix"
+        said.append(f"{fix} the cause, then use 'effectlog retry --state failed --since {since}'")
+        said.append(f"In a retry, {sent_by_retry(found.dead_in_doubt)}")
+    elif found.dead_in_doubt:
+        said.append(f"First decide {counted(found.dead_in_doubt, 'effect')} in doubt: see 'effectlog doubts'")
+    return ". ".join([*said, "'effectlog erase RUN' dismisses a dead letter, and deletes its records"])
 
 
 def _ring(found: Health) -> str:

@@ -10,6 +10,7 @@ from types import MappingProxyType
 
 from effectlog._base.model import EffectRecord, ErrorInfo, Waiting
 from effectlog._base.printable import counted, moment, one_line
+from effectlog._tools.operator.words import plain
 
 _OURS = re.compile(r"^effectlog\.(?:errors\.)?(\w+)$")
 _AWAITED = {"rate": "a slot: rate limit", "doubt": "the next check of the in-doubt effect"}
@@ -21,11 +22,11 @@ def shortened(text: str, limit: int) -> str:
 
 
 def error_text(error: ErrorInfo | None) -> str:
-    """Format an error for a table cell, omitting the ``effectlog.`` prefix of its type."""
+    """Format an error without the ``effectlog.`` prefix of its type, or the reason for a hold."""
     if error is None:
         return ""
     name = _OURS.sub(r"\1", error.type)
-    return f"{name}: {error.message}"
+    return plain(error.message) if error.type == "effectlog.EffectHeld" else f"{name}: {error.message}"
 
 
 def effect_state(effect: EffectRecord) -> str:

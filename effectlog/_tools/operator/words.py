@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import re
+from typing import Any
 
+from effectlog._base.error_info import is_final, type_name
 from effectlog._base.model import ErrorInfo
+from effectlog._core.runs.records import jsonable
+from effectlog.errors import EffectRejected
 
 _TERMS = {
     "timed_out": "timed out",
@@ -39,6 +44,11 @@ def plain(text: str) -> str:
     return _TERMS.get(text, text)
 
 
+def explained(term: str) -> str:
+    """Follow an obscure term with its meaning. Commands keep the term, because scripts search for it."""
+    return f"{term}: {_TERMS[term]}" if term in _TERMS.keys() - {"timed_out", "waited"} else term
+
+
 def name(path: str) -> str:
     """Shorten the name of a task, an effect or a class by the parts that only Python needs."""
     return re.sub(r"^__(mp_)?main__\.|<locals>\.", "", path)
@@ -60,11 +70,35 @@ def error_text(error: ErrorInfo | None) -> str:
     return ": ".join(filter(None, (name(error.type), error.message)))
 
 
+def why_no_retry(error: ErrorInfo | None) -> str:
+    """Explain why a retry would end with this error again, or return "" if it could help."""
+    if error is not None and error.type == type_name(EffectRejected):
+        return "an effect was not approved. To send it anyway, start a new run for what is left to do"
+    if is_final(error):
+        return "an effect has failed permanently. Start a new run, with another key, for what is left to do"
+    return ""
+
+
+def value_text(value: object) -> str:
+    """Format a stored value as JSON, with a Pydantic model's attributes but not its bookkeeping."""
+    return json.dumps(json.loads(json.dumps(jsonable(value)), object_hook=_attributes), ensure_ascii=False)
+
+
+def _attributes(fields: dict[str, Any]) -> dict[str, Any]:
+    fields.pop("__pydantic_fields_set__", None)
+    for group in ("__pydantic_extra__", "__pydantic_private__"):
+        if isinstance(fields.get(group), dict) and fields.keys().isdisjoint(fields[group]):
+            fields |= fields.pop(group)
+    return fields
+
+
 def duration(seconds: float) -> str:
-    """Format a duration precisely enough to tell neighbouring ticks of an axis apart."""
-    units = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
-    size, unit = next((one for one in units if seconds >= one[0]), (0.001, "ms"))
-    return f"{float(f'{round(seconds / size, 2):.3g}'):g} {unit}"
+    """Format a duration precisely enough to tell the ticks of an axis apart: ``1.25 s``, ``1 min 17 s``."""
+    for unit, size, part, step in (("d", 86400, "h", 3600), ("h", 3600, "min", 60), ("min", 60, "s", 1)):
+        if round(seconds) >= size:
+            whole, rest = divmod(round(seconds), size)
+            return f"{whole} {unit}" + (f" {rest // step} {part}" if rest >= step else "")
+    return f"{seconds:.3g} s" if abs(round(seconds, 3)) >= 1 else f"{round(seconds * 1000, 2):.3g} ms"
 
 
 def store_name(address: str) -> str:

@@ -13,6 +13,7 @@ import pytest
 
 from effectlog import Applied, EffectLog, Retry, Run, durable_task, effect, operation_id
 from effectlog._base.contract import FOREVER, Destination
+from effectlog._tools.operator.words import error_text
 from effectlog.store import commands as c
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing.clock import MovableClock
@@ -248,7 +249,6 @@ async def test_the_horizon_is_looked_at_again_right_before_the_call(path: str, u
     assert (stored.requests, stored.state) == (1, "started")
 
 
-@pytest.mark.framework
 @pytest.mark.parametrize(
     ("kind", "later", "expected"),
     [(SqliteStore, DAY, "may have forgotten the key"), (SlowStore, 2.0, "the time for a safe repeat ended")],
@@ -256,8 +256,6 @@ async def test_the_horizon_is_looked_at_again_right_before_the_call(path: str, u
 async def test_the_page_rewords_the_horizon(
     path: str, until: Any, kind: Any, later: float, expected: str
 ) -> None:
-    from effectlog._tools.operator.words import error_text  # The other tests run without the page's libraries.
-
     clock = MovableClock()
     run_id = await lost(path, clock)
     clock.advance(later)
