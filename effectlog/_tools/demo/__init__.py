@@ -1,6 +1,6 @@
-"""The demo, which kills a real worker in three scenarios and counts the resulting charges.
+"""The demo, which kills a real worker in five scenarios and counts the resulting charges.
 
-A destination and two workers run as separate processes. The demo uses only the public API and the command
+A destination and the workers run as separate processes. The demo uses only the public API and the command
 line, and the core does not depend on it. The demo never leaves a process or file behind.
 """
 

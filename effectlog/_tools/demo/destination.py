@@ -3,6 +3,7 @@
 ``POST /charges`` creates a charge. A request that repeats an ``Idempotency-Key`` gets the original response.
 ``POST /slow/charges`` also charges, but delays an order's first response until the client disconnects. The
 delay lets the demo kill a worker after the charge is accepted but before the response arrives.
+``GET /orders/ORDER`` returns an order's first charge and its counts.
 """
 
 from __future__ import annotations
@@ -47,10 +48,11 @@ class _Book:
             found = made or self._db.execute("SELECT id FROM effects WHERE key = ?", (key,)).fetchone()
             return int(found[0]), made is not None, self._counts(order)
 
-    def counts(self, order: str) -> dict[str, int]:
-        """Return the numbers of requests and accepted effects for an order."""
+    def search(self, order: str) -> dict[str, Any]:
+        """Return an order's first charge or None, and its numbers of requests and accepted effects."""
         with self._mutex:
-            return self._counts(order)
+            found = self._db.execute("SELECT 'ch_' || min(id) FROM effects WHERE charged = ?", (order,))
+            return {"charge": found.fetchone()[0], **self._counts(order)}
 
     def _counts(self, order: str) -> dict[str, int]:
         query = "SELECT count(*) FROM {} WHERE charged = ?"
@@ -74,7 +76,7 @@ class _Handler(BaseHTTPRequestHandler):
         self._respond({"charge": f"ch_{number}"})
 
     def do_GET(self) -> None:
-        self._respond(self.book.counts(self.path.rpartition("/")[2]))
+        self._respond(self.book.search(self.path.rpartition("/")[2]))
 
     def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the base class's name
         """Suppress the access log, because the demo prints its own timeline."""

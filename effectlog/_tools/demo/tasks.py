@@ -1,12 +1,13 @@
-"""The demo's tasks, which send one charge with or without an idempotency key."""
+"""The demo's tasks, which send one charge under each policy for a doubt."""
 
 from __future__ import annotations
 
 import json
 import threading
 import urllib.request
+from typing import Any
 
-from effectlog import current_attempt, durable_task, effect, operation_id
+from effectlog import Applied, NotApplied, current_attempt, durable_task, effect, operation_id
 from effectlog._tools.demo import report
 
 
@@ -22,6 +23,22 @@ def charge_with_key(destination: str, order: str, cents: int) -> str:
     return _post(destination, order, cents, key=operation_id())
 
 
+def find_charge(destination: str, order: str, _cents: int) -> Applied | NotApplied:
+    found = search(destination, order)["charge"]
+    report("looked up", order=order, charge=found)
+    return Applied(found) if found else NotApplied()
+
+
+@effect(key="charge:{order}", in_doubt=find_charge)
+def charge_or_look_up(destination: str, order: str, cents: int) -> str:
+    return _post(destination, order, cents, key=None)
+
+
+@effect(key="charge:{order}", in_doubt="hold")
+def charge_or_hold(destination: str, order: str, cents: int) -> str:
+    return _post(destination, order, cents, key=None)
+
+
 @durable_task
 def sell(destination: str, order: str, cents: int) -> str:
     return charge(destination, order, cents)
@@ -33,6 +50,16 @@ def sell_with_key(destination: str, order: str, cents: int) -> str:
 
 
 @durable_task
+def sell_or_look_up(destination: str, order: str, cents: int) -> str:
+    return charge_or_look_up(destination, order, cents)
+
+
+@durable_task
+def sell_or_hold(destination: str, order: str, cents: int) -> str:
+    return charge_or_hold(destination, order, cents)
+
+
+@durable_task
 def sell_and_pack(destination: str, order: str, cents: int) -> str:
     """Charge once. The first attempt then blocks until its worker is killed."""
     receipt = charge_with_key(destination, order, cents)
@@ -40,6 +67,12 @@ def sell_and_pack(destination: str, order: str, cents: int) -> str:
         report("returned", order=order)
         threading.Event().wait()
     return receipt
+
+
+def search(destination: str, order: str) -> Any:
+    """Return what the destination knows of an order."""
+    with urllib.request.urlopen(f"{destination}/orders/{order}", timeout=30) as response:  # noqa: S310 - our URL
+        return json.load(response)
 
 
 def _post(destination: str, order: str, cents: int, key: str | None) -> str:

@@ -55,19 +55,22 @@ def test_attempts_requests_and_effects_are_as_promised(tmp_path):
     out, err = demo.communicate(timeout=50)
     assert (demo.returncode, err) == (0, ""), out
     counts = re.findall(r"attempts (\d) · requests (\d) · accepted effects (\d)", out)
-    assert counts == [("2", "1", "1"), ("2", "2", "1"), ("2", "2", "2")]
+    assert counts == [("2", "1", "1"), ("2", "2", "1"), ("2", "2", "2"), ("2", "1", "1"), ("3", "1", "1")]
     assert out.count("sends the charge again") == 2
-    assert out.count("SIGKILL") == 3
+    assert out.count("SIGKILL") == 5
+    assert "looks the order up, and finds ch_5" in out
+    assert out.index("holds the run") < out.index("finds ch_6, and resolves the doubt")
+    assert out.endswith("charged once.\n")
     assert out.count("a duplicate") == 1
     (kept, takeover, seconds) = re.findall(
-        r"(\d) of 3 parts as promised; takeover within (\d+) ms; ([\d.]+) s in all", out
+        r"(\d) of 5 parts as promised; takeover within (\d+) ms; ([\d.]+) s in all", out
     )[0]
-    assert kept == "3"
+    assert kept == "5"
     assert int(takeover) < 3000, "liveness decides, not the lease of 30 s"
-    assert float(seconds) < 20
+    assert float(seconds) < 40
     assert max(map(len, out.splitlines())) <= 100
     shown = code_blocks(README.read_text(encoding="utf-8"), "text")[0].splitlines()
-    assert len(shown) == 6
+    assert len(shown) == 10
     assert [line for line in out.splitlines() if line in shown] == shown
     assert list(tmp_path.iterdir()) == []
     assert gone(tmp_path)
@@ -112,4 +115,4 @@ def test_a_count_that_is_not_as_promised_is_said_and_not_counted_as_kept(capsys)
     charged_twice = Outcome(PARTS[1], Counts(2, 2, 2), moments)
     assert (as_promised.as_promised, charged_twice.as_promised) == (True, False)
     verdict([as_promised, charged_twice], 1.0)
-    assert "1 of 2 parts as promised; takeover within 40 ms" in capsys.readouterr().out
+    assert capsys.readouterr().out == "\n1 of 2 parts as promised; takeover within 40 ms; 1.0 s in all\n"
