@@ -10,10 +10,10 @@ from types import GetSetDescriptorType, MappingProxyType, MemberDescriptorType
 from typing import Any, TypeVar, cast
 
 from effectlog._base.caused_by import by_class
-from effectlog._base.internals.callers import user_frame_indexes
+from effectlog._base.internals.callers import user_frame_indexes, without_our_frames
 from effectlog._base.model import ErrorInfo
 from effectlog._compat.earlier_paths import loaded
-from effectlog.errors import EffectFailed, RunFailed
+from effectlog.errors import EffectFailed, EffectLogError, RunFailed
 
 E = TypeVar("E", bound=Exception)
 X = TypeVar("X", bound=BaseException)
@@ -133,6 +133,16 @@ def with_causes(error: BaseException) -> list[BaseException]:
             left += one.__cause__, one.__context__
             left += one.exceptions if isinstance(one, BaseExceptionGroup) else ()
     return list(seen.values())
+
+
+def drop_our_frames(error: BaseException) -> None:
+    """Leave only the user's frames in one of effectlog's errors and its causes, before a bare ``raise``.
+
+    Any other error may be a fault of effectlog, so it keeps its whole traceback.
+    """
+    if isinstance(error, EffectLogError):
+        for one in with_causes(error):
+            BaseException.with_traceback(one, without_our_frames(one))  # A frozen class refuses assignment.
 
 
 def storable(text: str) -> str:

@@ -18,6 +18,7 @@ from contextvars import Context
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
 
+from effectlog._base.error_info import drop_our_frames
 from effectlog._base.internals.callers import users_line, waiting_at
 from effectlog._compat.class_names import shown_in
 from effectlog._core.attempt.body import running_loop
@@ -231,11 +232,12 @@ class Portal:
                 call.cancel()
                 raise _lost() from None
             return call.caller.result()
-        except BaseException:
+        except BaseException as error:
             if not call.done.is_set() and not call.caller.future.done():
                 with contextlib.suppress(RuntimeError):  # The loop has closed.
                     loop.call_soon_threadsafe(call.cancel)
                     call.done.wait(_CANCEL_GRACE)
+            drop_our_frames(error)
             raise
 
     def _running(self) -> asyncio.AbstractEventLoop:

@@ -20,6 +20,8 @@ _BETWEEN = {
 }
 """The modules between a user's ``send_mail`` or ``task.using`` and effectlog's backends."""
 _DEMO_PACKAGE = f"{_PACKAGE}_tools{os.sep}demo{os.sep}"
+_FUTURE = f"{os.sep}concurrent{os.sep}futures{os.sep}_base.py"
+"""Carries an error from effectlog's thread to its caller's."""
 _waiting: ContextVar[tuple[str, int] | None] = ContextVar("effectlog_waiting_line", default=None)
 
 
@@ -176,9 +178,9 @@ def without_our_frames(error: BaseException) -> TracebackType | None:
     found = None
     for i in reversed(user_frame_indexes([frame.tb_frame.f_code.co_filename for frame in frames], error)):
         found = TracebackType(found, frames[i].tb_frame, frames[i].tb_lasti, frames[i].tb_lineno)
-    return found or error.__traceback__
+    return found
 
 
 def _is_ours(file: str) -> bool:
     own = file.startswith(_PACKAGE) and not file.startswith(_DEMO_PACKAGE)
-    return own or f"{os.sep}wrapt{os.sep}" in file
+    return own or f"{os.sep}wrapt{os.sep}" in file or file.endswith(_FUTURE)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, ove
 
 from msgspec.structs import replace
 
+from effectlog._base.error_info import drop_our_frames
 from effectlog._base.inputs import stray_character
 from effectlog._base.printable import shown
 from effectlog._base.retry import Retry
@@ -57,7 +58,7 @@ from effectlog._core.decorators.spec import Annotation, TaskSpec
 from effectlog._core.keys import KeyTemplate, Seals, check_name, differing, fingerprints
 from effectlog.clock import Duration
 from effectlog.codec import Codec, encode_as, return_annotation
-from effectlog.errors import ConfigurationError, DecodingError, EncodingError
+from effectlog.errors import ConfigurationError, DecodingError, EffectLogError, EncodingError
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -624,9 +625,14 @@ def _call_durably(
     refuse_subclass(wrapped)
     # Python never checked the function's result against its annotation, so this call must not either.
     returns = Annotation(spec.function, lambda _: typing.Union[spec.returns.value, Any])  # noqa: UP007
-    task: Any = with_key(Task(function, replace(spec, returns=returns), definition, options), args, kwargs)
+    task: Any = Task(function, replace(spec, returns=returns), definition, options)
     what = f"{short_name(spec.function)}(...)"
-    return log_for_once(what)._plain_call(what, task, args, kwargs)  # noqa: SLF001 - ours
+    try:
+        task = with_key(task, args, kwargs)
+        return log_for_once(what)._plain_call(what, task, args, kwargs)  # noqa: SLF001 - ours
+    except EffectLogError as error:
+        drop_our_frames(error)
+        raise
 
 
 def _call_unrecorded(

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
 
-from effectlog._base.error_info import attributes_of
+from effectlog._base.error_info import attributes_of, drop_our_frames
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stand_in import StandIn
@@ -23,7 +23,7 @@ from effectlog._core.runs.run import as_own_error
 from effectlog._core.worker.first_caller import Returned, expect
 from effectlog._core.worker.outcome import UNSTORED
 from effectlog.codec import orm_rows
-from effectlog.errors import ConfigurationError, DecodingError, EncodingError, RunFailed
+from effectlog.errors import ConfigurationError, DecodingError, EffectLogError, EncodingError, RunFailed
 
 AFTER_ATOMIC = (
     "Call it after the atomic() block, or have a worker execute it after the commit with "
@@ -67,6 +67,13 @@ class PlainCall:
     async def _make_async(self) -> Any:
         if (attempt := cast("Attempt | None", attempt_or_none())) is not None:
             attempt.body.unawaited.pop(id(self), None)
+        try:
+            return await self._awaited()
+        except EffectLogError as error:
+            drop_our_frames(error)
+            raise
+
+    async def _awaited(self) -> Any:
         await orm_rows.off_loop(self._check_caller)
         try:
             stored = await self._once()

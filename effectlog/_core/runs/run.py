@@ -335,7 +335,9 @@ def as_own_error(failed: RunFailed) -> RunFailed:
             vars(own)[field] = kept[field]
         elif hasattr(kind, field) and not issubclass(kind, EffectLogError):
             del vars(own)[field]  # The class has a default or a property.
-    vars(own)["__notes__"] = [*kept.get("__notes__", ()), str(failed), *getattr(failed, "__notes__", ())]
+    notes = [*getattr(failed, "__notes__", ())]
+    notes.insert(1 if failed.traceback else 0, str(failed))  # Below the frames, the cure stays on the screen.
+    vars(own)["__notes__"] = [*kept.get("__notes__", ()), *notes]
     return own
 
 
@@ -371,8 +373,9 @@ async def why_held(log: RunService, run: StoredRun) -> RunHeld:
         in_doubt=tuple(effect.name for effect in run.effects if effect.key in doubts),
         to_approve=tuple(question.effect for question in questions if question.open),
     )
-    if run.row.error is not None:  # The error explains why a person must decide.
-        held.add_note(run.row.error.message)
+    if (error := run.row.error) is not None:  # The error explains why a person must decide.
+        cause = "" if error.type.startswith("effectlog.") else f"The cause: {error.type}: "
+        held.add_note(f"{cause}{error.message}")
     return held
 
 

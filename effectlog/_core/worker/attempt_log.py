@@ -56,7 +56,7 @@ def report_end(
             logging.WARNING if has_caller else logging.ERROR,
             "effectlog: %s failed (%s), and the run is a dead letter%s; %s%s",
             _named(attempt),
-            _try(attempt, command),
+            _count(attempt, command),
             " until it is called again" if attempt.task.by_caller and not is_final(command.error) else "",
             ONLY_REPLAYED
             if is_final(command.error) and not attempt.task.undoes
@@ -83,7 +83,7 @@ def report_end(
         logger.warning(
             "effectlog: %s failed (%s), and the run is tried again in %.1f s%s",
             _named(attempt),
-            _try(attempt, command),
+            _count(attempt, command),
             command.delay,
             _why(attempt, command),
             exc_info=_raised(error) if _is_new_error(attempt, command) else None,
@@ -127,17 +127,17 @@ def _named(attempt: Attempt) -> str:
     return f"attempt {attempt.fence.attempt} of run {attempt.run_id} ({attempt.task.name}){order}"
 
 
-def _try(attempt: Attempt, command: c.EndAttempt) -> str:
-    """Describe which try this was. Attempts that end in a release, wait or crash don't count as tries."""
+def _count(attempt: Attempt, command: c.EndAttempt) -> str:
+    """Count the errors or crashes towards their limit. The attempt's number also counts waits and holds."""
     retry = attempt.task.retry
     made = min(attempt.run.row.errors + 1, retry.max_attempts)
     if command.error is not None and command.error.type == WORKER_LOST:
-        return f"crash {attempt.run.row.crashes} of {retry.max_crashes}"
+        return f"crash {attempt.run.row.crashes} of {retry.max_crashes} allowed"
     if attempt.task.by_caller and command.state is RunState.FAILED:
         return "retry='caller'"
-    text = f"try {made}" if retry.max_attempts >= _ENDLESS else f"try {made} of {retry.max_attempts}"
+    text = f"error {made}" + ("" if retry.max_attempts >= _ENDLESS else f" of {retry.max_attempts} allowed")
     in_vain = command.state is RunState.FAILED and not retry.ends_after_error(made)
-    return f"{text}, and another would fail the same" if in_vain else text
+    return f"{text}, and another attempt would fail the same" if in_vain else text
 
 
 def _is_new_error(attempt: Attempt, command: c.EndAttempt) -> bool:
@@ -149,7 +149,7 @@ def _is_new_error(attempt: Attempt, command: c.EndAttempt) -> bool:
 def _raised(
     error: BaseException | None,
 ) -> tuple[type[BaseException], BaseException, TracebackType | None] | None:
-    return None if error is None else (type(error), error, without_our_frames(error))
+    return None if error is None else (type(error), error, without_our_frames(error) or error.__traceback__)
 
 
 def _why(attempt: Attempt, command: c.EndAttempt, before: str = "") -> str:

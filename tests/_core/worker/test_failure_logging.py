@@ -89,7 +89,7 @@ async def test_a_retry_is_a_warning_and_a_dead_letter_an_error(
         retried, dead = await lines(tmp_path / f"{name}.db", caplog, task)
         assert (retried.levelno, dead.levelno) == (logging.WARNING, logging.ERROR)
         assert (
-            "failed (try 1 of 2), and the run is tried again in 0.0 s: ValueError: declined"
+            "failed (error 1 of 2 allowed), and the run is tried again in 0.0 s: ValueError: declined"
             in retried.getMessage()
         )
         assert "is a dead letter; 'effectlog retry " in dead.getMessage()
