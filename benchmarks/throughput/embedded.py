@@ -71,7 +71,7 @@ async def measure_side_by_side(place: Place, repetitions: int, runs: int) -> Fig
         pair.floor.append(floor.side_by_side(await place.url(), runs))
         pair.ours.append(await side_by_side(await place.url(), runs))
     name = f"{runs:,} runs of 5 effects, 100 at a time"
-    return pair.figure(name, "effects/s", "150 µs of CPU")
+    return pair.figure(name, "effects/s")
 
 
 async def measure_threads(place: Place, repetitions: int, runs: int) -> Figure:
@@ -79,7 +79,7 @@ async def measure_threads(place: Place, repetitions: int, runs: int) -> Figure:
     for _ in range(repetitions):
         pair.floor.append(await side_by_side(await place.url(), runs))
         pair.ours.append(await side_by_side(await place.url(), runs, task=few_sync))
-    return pair.figure(f"the same in threads (`def`), beside `async def`, {runs:,} runs", "effects/s", "50 %")
+    return pair.figure(f"the same in threads (`def`), beside `async def`, {runs:,} runs", "effects/s")
 
 
 async def measure_sequence(place: Place, repetitions: int, effects: int) -> list[Figure]:
@@ -89,7 +89,7 @@ async def measure_sequence(place: Place, repetitions: int, effects: int) -> list
         pair.ours.append(await in_sequence(await place.url(), effects))
     each = median(rate.commits or 0 for rate in pair.ours) / effects
     name = f"{place.name}: {effects:,} effects in sequence, {each:.3f} durable commits each"
-    return [pair.figure(name, "effects/s", f"{60 if place.server else 70} % of two bare commits")]
+    return [pair.figure(name, "effects/s")]
 
 
 async def measure_replay(place: Place, repetitions: int, effects: int) -> Figure:
@@ -100,7 +100,6 @@ async def measure_replay(place: Place, repetitions: int, effects: int) -> Figure
         f"replay of {effects:,} recorded effects, inside the task",
         spread(each, "µs an effect", 1),
         cpu_us=cpu,
-        aim="20 µs",
         each=each,
     )
 
@@ -114,4 +113,4 @@ def measure_outside(repetitions: int) -> Figure:
     ours = [timeit.timeit(lambda: trivial_sync(1), number=count) / count * 1e6 for _ in range(repetitions)]
     bare = [timeit.timeit(lambda: _undecorated(1), number=count) / count * 1e6 for _ in range(repetitions)]
     name = "a call of an effect outside any attempt"
-    return Figure(name, spread(ours, "µs", 2), f"{median(bare):.2f} µs undecorated", aim="2 µs", each=ours)
+    return Figure(name, spread(ours, "µs", 2), f"{median(bare):.2f} µs undecorated", each=ours)

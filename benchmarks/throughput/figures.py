@@ -46,7 +46,7 @@ class Pair:
     ours: list[Rate] = field(default_factory=list)
     floor: list[Rate] = field(default_factory=list)
 
-    def figure(self, name: str, unit: str, aim: str) -> Figure:
+    def figure(self, name: str, unit: str) -> Figure:
         ratios = [a.per_second / b.per_second for a, b in zip(self.ours, self.floor, strict=True)]
         return Figure(
             name,
@@ -54,7 +54,6 @@ class Pair:
             f"{median(r.per_second for r in self.floor):,.0f}",
             f"{median(ratios):.0%} ({min(ratios):.0%} to {max(ratios):.0%})",
             f"{median(r.cpu_us for r in self.ours):,.0f} / {median(r.cpu_us for r in self.floor):,.0f}",
-            aim,
             [r.per_second for r in self.ours],
         )
 
@@ -69,7 +68,6 @@ class Figure:
     ratio: str = ""
     cpu_us: str = ""
     """Processor microseconds an effect, ours / the floor's."""
-    aim: str = ""
     each: list[float] = field(default_factory=list)
 
 
@@ -80,10 +78,10 @@ def spread(values: Sequence[float], unit: str, digits: int = 0) -> str:
 
 def table(figures: Sequence[Figure]) -> Iterator[str]:
     """The figures in Markdown."""
-    yield "| | effectlog | the store's own limit | ratio | CPU µs an effect | aim |"
-    yield "|---|---|---|---|---|---|"
+    yield "| | effectlog | the store's own limit | ratio | CPU µs an effect |"
+    yield "|---|---|---|---|---|"
     for f in figures:
-        yield f"| {f.name} | {f.value} | {f.floor or '-'} | {f.ratio or '-'} | {f.cpu_us or '-'} | {f.aim or '-'} |"
+        yield f"| {f.name} | {f.value} | {f.floor or '-'} | {f.ratio or '-'} | {f.cpu_us or '-'} |"
 
 
 def machine() -> dict[str, object]:

@@ -49,7 +49,6 @@ async def measure_limited(place: Place, repetitions: int, effects: int) -> list[
             f"{with_rate:,.0f} µs",
             f"{without:,.0f} µs without",
             spread([pair[1] / pair[0] for pair in rounds], "times", 2),
-            aim="1.1 times",
             each=[pair[1] / each for pair in rounds],
         )
     ]

@@ -35,9 +35,7 @@ def measure_takeover(folder: Path, repetitions: int) -> Figure:
     """From the SIGKILL of one worker to the begin of the other one's attempt."""
     took = asyncio.run(_takeovers(folder, repetitions))
     name = f"takeover after SIGKILL, lease {_LEASE:.0f} s"
-    return Figure(
-        name, spread(took, "ms"), "the lease", f"{max(took) / _LEASE / 10:.2f}%", aim="100 ms", each=took
-    )
+    return Figure(name, spread(took, "ms"), "the lease", f"{max(took) / _LEASE / 10:.2f}%", each=took)
 
 
 async def _takeovers(folder: Path, repetitions: int) -> list[float]:
@@ -81,10 +79,9 @@ def measure_import(repetitions: int) -> list[Figure]:
             "import of what a program uses: CPU of effectlog's own modules",
             spread(took["ours"], "ms"),
             wrapt,
-            aim="60 ms",
             each=took["ours"],
         ),
-        Figure("effectlog --help", spread(took["help"], "ms"), aim="300 ms", each=took["help"]),
+        Figure("effectlog --help", spread(took["help"], "ms"), each=took["help"]),
     ]
 
 
@@ -109,7 +106,6 @@ async def measure_workers(place: Place, runs: int) -> list[Figure]:
             f"{together:,.0f} effects/s",
             f"{alone:,.0f} by one",
             f"{together / alone:.0%}",
-            aim="100 %",
             each=[together],
         )
     ]
@@ -157,8 +153,8 @@ async def _idle_worker(store: str, starts: int, idle: float) -> list[Figure]:
     cuts = quantiles(latencies, n=100)
     start = f"p50 {cuts[49]:.1f} ms, p99 {cuts[98]:.1f} ms"
     return [
-        Figure("new work from another process begins, idle worker", start, aim="p99 50 ms", each=latencies),
-        Figure("that worker while idle", f"{used:.2f} % of a core", aim="1 %", each=[used]),
+        Figure("new work from another process begins, idle worker", start, each=latencies),
+        Figure("that worker while idle", f"{used:.2f} % of a core", each=[used]),
     ]
 
 

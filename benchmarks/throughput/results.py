@@ -32,13 +32,12 @@ async def _ms(work: Awaitable[Any]) -> float:
     return (time.perf_counter() - began) * 1000
 
 
-def _beside(name: str, ours: Sequence[float], bare: Sequence[float], what: str, aim: str) -> Figure:
+def _beside(name: str, ours: Sequence[float], bare: Sequence[float], what: str) -> Figure:
     return Figure(
         name,
         f"{median(ours):.2f} ms",
         f"{median(bare):.2f} ms for {what}",
         f"{median(ours) / median(bare):.1f} x",
-        aim=aim,
         each=list(ours),
     )
 
@@ -56,14 +55,13 @@ async def measure_ended(place: Place, runs: int) -> list[Figure]:
         together = [await _ms(asyncio.gather(*(run.result() for run in handles))) / runs for _ in range(5)]
     name = f"{place.name}: {runs:,} runs of 5 effects, every result fetched"
     return [
-        pair.figure(name, "effects/s", "" if place.server else "8,000 effects/s"),
-        _beside(f"{place.name}: result() of an ended run", ours, alone, "a bare read", "2 x a bare read"),
+        pair.figure(name, "effects/s"),
+        _beside(f"{place.name}: result() of an ended run", ours, alone, "a bare read"),
         _beside(
             f"{place.name}: result() of {runs:,} ended runs in one gather, each",
             together,
             alone,
             "a bare read",
-            "0.3 ms" if place.server else "0.15 ms",
         ),
     ]
 
@@ -88,11 +86,9 @@ async def _latency(place: Place, times: int, effects: int, *, across: bool) -> F
         ours.append((await latency(await place.url(), samples, effects, across=across)).ms)
         alone.append(floor.latency(await place.url(), samples, effects).ms)
     commits = floor.BESIDE_EFFECTS + effects
-    aims = {(False, 1): (5, 9), (True, 1): (12, 15), (False, 5): (9, 9), (True, 5): (17, 17)}
-    aim = aims[across, effects][place.server is not None]
     where = "across processes" if across else "in one process"
     name = f"{place.name}: enqueue → result, {effects} effect{'s' * (effects > 1)}, {where}, p50"
-    return _beside(name, ours, alone, f"{commits} bare commits", f"{aim} ms")
+    return _beside(name, ours, alone, f"{commits} bare commits")
 
 
 async def _enqueue(log: EffectLog, effects: int) -> int:
@@ -117,4 +113,4 @@ async def measure_waiting(place: Place, runs: int) -> list[Figure]:
         await asyncio.wait(waiting)
     used = cpu / seconds * 100
     name = f"{place.name}: waiting for {_WAITERS:,} runs of others, who execute all the time"
-    return [Figure(name, spread([used], "% of a core", 1), aim="10 %", each=[used])]
+    return [Figure(name, spread([used], "% of a core", 1), each=[used])]
