@@ -19,15 +19,13 @@ if TYPE_CHECKING:
 
 # The sidebar. A page of docs/ that is missing here fails the build.
 NAVIGATION = {
-    "Begin here": "start quickstart existing_code examples when_to_use",
-    "Write tasks": (
-        "runs keys retries once undo approvals waiting schedules child_runs concurrent_calls transactions "
-        "values"
-    ),
-    "Make them safe": "doubt errors resolve reconcile testing limits",
-    "Use it with": "django idempotency_key flask keep_your_queue agents cron",
+    "Begin here": "start quickstart http mail existing_code examples when_to_use",
+    "Write tasks": "runs once undo approvals waiting schedules child_runs concurrent_calls transactions values",
+    "Make them safe": "doubt errors reconcile testing limits",
+    "Use it with": "django fastapi idempotency_key flask keep_your_queue agents cron",
     "Operate": (
-        "workers command_line web_page priorities rate_limits telemetry deployment code_changes upgrading"
+        "workers stuck command_line web_page priorities rate_limits telemetry deployment code_changes "
+        "upgrading"
     ),
     "Keep the data": "postgresql backups purge personal_data",
     "Look up": "api glossary figures changelog",
@@ -38,7 +36,7 @@ project = html_title = "effectlog"
 root_doc = "README"
 extensions = ["myst_parser", "sphinx_copybutton"]
 source_suffix = {".md": "markdown", ".py": "listing", ".txt": "listing"}
-include_patterns = ["README.md", "docs/*.md"]
+include_patterns = ["README.md", "docs/*.md", "docs/api/*.md"]
 exclude_patterns = [".*", "build"]  # Sphinx would otherwise walk through .venv.
 myst_enable_extensions = ["alert"]  # "> [!WARNING]", which Git hosts render too.
 myst_heading_anchors = 6
@@ -105,6 +103,9 @@ def prepare_page(app: Sphinx, name: str, source: list[str]) -> None:
         for caption, pages in NAVIGATION.items():
             entries = "\n".join(f"docs/{page}" for page in pages.split())
             source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{entries}\n```\n"
+    elif name == "docs/api":
+        entries = "\n".join(re.findall(r"\((api/\w+)\.md\)", source[0]))
+        source[0] += f"\n```{{toctree}}\n:hidden:\n\n{entries}\n```\n"
     elif not name.startswith("docs/"):
         app.env.metadata[name].update({"orphan": "", "no-search": ""})
 

@@ -1,4 +1,4 @@
-"""docs/api.md is current and complete, and ``help()`` tells a newcomer where to begin."""
+"""The API reference is current and complete, and ``help()`` tells a newcomer where to begin."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ import effectlog
 import effectlog.testing
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "api.md").read_text(encoding="utf-8")
+FILES = [ROOT / "docs" / "api.md", *(ROOT / "docs" / "api").glob("*.md")]
+PAGES = {file: file.read_text(encoding="utf-8") for file in FILES}
+PAGE = "".join(PAGES.values())
 NOT_FOR_USERS = {
     "BlockingWithin.blocking",
     "Retry.checked",
@@ -35,14 +37,14 @@ ADAPTERS = ("effectlog.agents", "effectlog.clients")
 
 @pytest.mark.slow
 def test_the_page_is_current() -> None:
-    current = runpy.run_path(str(ROOT / "docs" / "make_api.py"))["render"]() == PAGE
-    assert current, "docs/api.md is stale: run `.venv/bin/python docs/make_api.py`"
+    current = runpy.run_path(str(ROOT / "docs" / "make_api.py"))["render"]() == PAGES
+    assert current, "the API reference is stale: run `.venv/bin/python docs/make_api.py`"
 
 
 def entries() -> dict[str, str]:
     """The page's text for each import path that it shows."""
     found = {}
-    for entry in PAGE.split("\n### ")[1:]:
+    for entry in PAGE.split("\n## ")[1:]:
         if constants := re.match(r"Constants of `(.+)`", entry):
             found |= {f"{constants[1]}.{name}": entry for name in re.findall(r"(?m)^- `(\w+)`", entry)}
         elif path := re.search(r"```py\n(?:class |async |@)?(effectlog[\w.]+)", entry):
@@ -68,20 +70,20 @@ def test_no_public_name_is_missing_and_each_path_can_be_imported() -> None:
             described = class_of(cls, set())
             for member in (*described.get("values", ()), *described.get("methods", ())):
                 written = member.partition("=")[0]
-                listed = rf"(?m)^#### `\w+\.{written}`|^- `{written}`|\[`{written}`\]|[ (]{written}: "
+                listed = rf"(?m)^### `\w+\.{written}`|^- `{written}`|\[`{written}`\]|[ (]{written}: "
                 if not written.startswith("_") and not re.search(listed, "".join(bases)):
                     missing.add(f"{name}.{written}")
     assert missing == NOT_FOR_USERS
 
 
 def test_the_page_has_every_fixture() -> None:
-    assert sorted(re.findall(r"(?m)^### fixture `(\w+)`", PAGE)) == package()["fixtures"]
+    assert sorted(re.findall(r"(?m)^## fixture `(\w+)`", PAGE)) == package()["fixtures"]
 
 
 def test_the_page_shows_no_private_name_and_no_bare_signature() -> None:
     signatures = "".join(code_blocks(PAGE, "py"))
     assert re.findall(r"\b_\w+", signatures) == []
-    assert re.findall(r"(?m)^###+ (.*)\n\n```py\n[^`]*```\n\n(?:#|\*\*)", PAGE) == []
+    assert re.findall(r"(?m)^##+ (.*)\n\n```py\n[^`]*```\n\n(?:#|\*\*)", PAGE) == []
 
 
 def test_no_two_headings_share_an_anchor() -> None:

@@ -21,7 +21,7 @@ from effectlog.cli.main import command_line
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"
 PAGES = sorted((ROOT / "docs").glob("*.md"))
-PAPERS = [README, *PAGES, ROOT / "effectlog" / "llms.txt"]
+PAPERS = [README, *PAGES, *sorted((ROOT / "docs" / "api").glob("*.md")), ROOT / "effectlog" / "llms.txt"]
 TEXTS = {paper: paper.read_text(encoding="utf-8") for paper in PAPERS}
 BLOCKS = [
     pytest.param(code, output_after(code, text), id=f"{paper.name}:{line}")

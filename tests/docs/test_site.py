@@ -19,7 +19,7 @@ from ui.conftest import CHROMIUM, QUIET
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted(f"docs/{page.stem}.html" for page in (ROOT / "docs").glob("*.md"))
+PAGES = sorted(page.relative_to(ROOT).with_suffix(".html").as_posix() for page in ROOT.glob("docs/**/*.md"))
 
 
 def build(source: Path, site: Path, *options: str) -> subprocess.CompletedProcess[str]:
@@ -83,9 +83,9 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(tmp_path: Pat
 
         await page.get_by_placeholder("Search").fill("approval_within")
         await page.keyboard.press("Enter")
-        await page.locator("#search-results").get_by_role("link", name="API reference").first.click()
+        await page.locator("#search-results").get_by_role("link", name="Tasks and effects").first.click()
         await page.wait_for_load_state()  # `expect` waits only five seconds.
-        await expect(page.locator("h1")).to_contain_text("API reference")
+        await expect(page.locator("h1")).to_contain_text("Tasks and effects")
 
         await page.goto(f"{site}docs/examples.html")
         await page.get_by_role("link", name="web_shop.py").first.click()
