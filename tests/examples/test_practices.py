@@ -20,8 +20,9 @@ CODE = {
     for path in sorted((ROOT / "examples").rglob("*.py"))
 }
 PAPERS = {
-    path.name: "\n".join(code_blocks(path.read_text(encoding="utf-8"), "python"))
+    path.name: "\n".join([*code_blocks(text, "python"), *code_blocks(text, "py")])
     for path in [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+    if (text := path.read_text(encoding="utf-8"))
 }
 CLIENTS = re.compile(r"(Client|Session|\bclient)$")
 Function = ast.FunctionDef | ast.AsyncFunctionDef

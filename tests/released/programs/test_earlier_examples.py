@@ -12,7 +12,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
-from support.released_builds import FIRST, ROOT, SECOND, THIRD, environment_of, failed_tests, laid_out
+from support.released_builds import FIRST, FOURTH, ROOT, SECOND, THIRD, environment_of, failed_tests, laid_out
 from support.snippets import run_snippet, snippets
 
 from effectlog import ConfigurationError, EffectLog, durable_task, effect
@@ -31,6 +31,8 @@ PAGES = [
     (SECOND, "docs/web_page.md"),
     (THIRD, "README.md"),
     (THIRD, "docs"),
+    (FOURTH, "README.md"),
+    (FOURTH, "docs"),
 ]
 """Every page of them that shows a program, or the folder of those pages."""
 PROMISES = [
@@ -52,6 +54,7 @@ def programs_of(page: Path) -> dict[str, str]:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(400)
 @pytest.mark.parametrize(("commit", "page"), PAGES)
 def test_a_program_of_a_page_runs(commit: str, page: str, tmp_path: Path) -> None:
     shown_today = {
