@@ -19,7 +19,7 @@ from support.own_tasks import own_schedules
 from support.snippets import code_blocks
 from support.terminal import Terminal
 
-from effectlog import CodecUnavailable, EffectLog, JsonCodec
+from effectlog import CodecUnavailable, EffectLog, EffectLogError, IdempotencyConflict, JsonCodec
 from effectlog.cli.main import COMMANDS, command_line
 from effectlog.ui import asgi
 
@@ -95,6 +95,22 @@ def test_neighbouring_deploys_read_each_others_values(vault: Any) -> None:
             assert reader.decode(writer.encode(("Ada", 1))) == ("Ada", 1)
     with pytest.raises(CodecUnavailable):
         deploys[2].decode(deploys[4].encode("Ada"))
+
+
+async def test_a_kept_key_needs_the_old_fingerprint_secret_but_not_the_old_encryption_key(
+    shop: Any, vault: Any, store: str
+) -> None:
+    async with EffectLog(store, codec=vault.Encrypted([OLD]), fingerprint_secret="old") as log:
+        await log.run(shop.greet, "Ada")
+        assert await log.purge(0, keep_keys=3_600) == 1
+    async with EffectLog(store, codec=vault.Encrypted([NEW]), fingerprint_secret=("new", "old")) as log:
+        assert not (await log.enqueue(shop.greet, "Ada")).created
+        with pytest.raises(IdempotencyConflict):
+            await log.enqueue(shop.greet, "Bob")
+    async with EffectLog(store, codec=vault.Encrypted([NEW]), fingerprint_secret="new") as log:
+        with pytest.raises(EffectLogError, match="another secret"):
+            await log.enqueue(shop.greet, "Ada")
+        assert await log.list_runs() == []
 
 
 async def test_commands_read_and_write_with_the_codec(shop: Any, tmp_path: Path) -> None:
