@@ -25,18 +25,19 @@ with EffectLog(SqliteStore("shop.db", clock=long_ago)) as log, log.sync.worker()
         pass
 """
 AFTER_THE_DEPLOY = """
-from effectlog import EffectLog
-
 with EffectLog("shop.db") as log, log.sync.worker():
     run = log.sync.find_run("order", "A-1")
     run.result(timeout=30)
     print([effect.key for effect in run.record().effects])
+    print(place(log, "A-1"))
+    print(log.sync.purge(0, keep_keys=3_600), "purged")
+    print(place(log, "A-1"))
 """
 
 
 @pytest.mark.slow
-def test_a_waiting_run_gets_no_effect_of_the_new_version(tmp_path: Path) -> None:
+def test_a_waiting_run_gets_no_effect_of_the_new_version_and_is_not_repeated(tmp_path: Path) -> None:
     ((_, recipe),) = snippets((ROOT / "docs" / "code_changes.md").read_text(encoding="utf-8"))
     assert run_snippet(OLD_VERSION, tmp_path).returncode == 0
     done = run_snippet(recipe + AFTER_THE_DEPLOY, tmp_path)
-    assert done.stdout == "['ship:A-1']\n", done.stderr
+    assert done.stdout.endswith("['ship:A-1']\nis a repeat\n1 purged\nis a repeat\n"), done.stderr

@@ -135,10 +135,14 @@ def shop_store(tmp_path_factory: pytest.TempPathFactory) -> str:
     return filled(tmp_path_factory.mktemp("shop")).store
 
 
-def test_the_table_of_changes_says_what_the_check_finds() -> None:
+def test_the_list_of_changes_says_what_the_check_finds() -> None:
     page = (ROOT / "docs" / "code_changes.md").read_text(encoding="utf-8")
-    table = dict(re.findall(r"^\| ([^|]+) \|[^|]+\|[^|]+\| (yes|no) \|$", page, re.MULTILINE))
-    assert table == {row: "yes" if problem else "no" for row, (_, _, problem) in ROWS.items()}
+    listed = {
+        change.lower(): section.startswith("Changes that `doctor` finds")
+        for section in page.split("\n### ")
+        for change in re.findall(r"^- \*\*(.+?)\.\*\*", section, re.MULTILINE)
+    }
+    assert listed == {row: bool(problem) for row, (_, _, problem) in ROWS.items()}
 
 
 @pytest.mark.slow
