@@ -4,25 +4,14 @@ effectlog uses only ``opentelemetry-api``. It sets no provider, installs no log 
 Set up an SDK as for any other library, before or after importing effectlog; the next attempt detects the SDK.
 Without an SDK, each attempt checks for a provider once, and effects have no telemetry overhead.
 
+The manual's page "Telemetry" (``docs/telemetry.md``) lists the spans, the metrics and the fields of log
+records, and says which spans are rebuilt after a crash. The details follow here.
+
 Spans
 -----
 
-=================== ========= ======================================================== ==========================
-name                kind      one for each                                              parent
-=================== ========= ======================================================== ==========================
-``enqueue TASK``    PRODUCER  ``enqueue``, ``enqueue_many``, ``run``, ``once``          the current span
-``emit EVENT``      PRODUCER  ``emit``                                                  the current span
-``attempt TASK``    CONSUMER  attempt, from its claim to its recorded end               the enqueue or emit span
-``effect NAME``     CLIENT    request: one call of the effect's function                the span current in the task
-``resolve NAME``    INTERNAL  ``resolve``, by a person or a program                     the current span
-``approve NAME``    INTERNAL  ``approve``; ``reject NAME`` for ``reject``               the current span
-``send``            INTERNAL  ``send``: a signal                                        the current span
-``undo``            INTERNAL  ``undo``, by a person or a program                        the current span
-=================== ========= ======================================================== ==========================
-
-An attempt belongs to the trace of its enqueue span, whichever process claims the run. If a run's creation
-wasn't traced, as with scheduled runs, later attempts are children of the first attempt's span.
-``configure(own_traces=True)`` starts a separate trace for each attempt instead.
+If a run's creation wasn't traced, as with scheduled runs, later attempts are children of the first attempt's
+span. An instrumented database driver traces the application's statements, but not the worker's routine ones.
 
 The ``effectlog.link`` attribute names the target of each link on an attempt's span. ``enqueue`` is the span
 that created the run; for an undo or an ``on_dead=`` run, that is the failed attempt. ``parent`` is the
@@ -33,11 +22,10 @@ transaction (``log.within``) are not linked. The first attempt of a requested un
 ``undo``. If ``once`` or ``run`` finds a run under its key, its enqueue span links to that run's as
 ``joined``.
 
-A killed process can't end its spans. The process that takes over the run writes the lost attempt's span from
-the stored start and end times, with a child span for each request left in doubt. With the official
-OpenTelemetry SDK, the new span reuses the lost span's id, so spans already exported keep their parent. Only
-spans created inside a request in doubt are orphaned. With another SDK, or if the lease expired and the owner
-may only be paused, the new span gets a new id and a ``lost`` link to the original.
+With the official OpenTelemetry SDK, the rebuilt span of a killed attempt reuses the lost span's id, so its
+children that were already exported keep their parent. With another SDK, or if the lease expired and the owner
+may only be paused, the new span gets a new id and a ``lost`` link to the original. A rebuilt request always
+gets a new id, so the spans created inside it are orphaned.
 
 Events of an attempt:
 
@@ -97,43 +85,12 @@ name                         type    on
 Metrics
 -------
 
-================================= ============= =========== ================================ ==========================
-name                              instrument    unit        attributes                       counts or measures
-================================= ============= =========== ================================ ==========================
-``effectlog.attempts``            counter       {attempt}   task, outcome                    recorded ends of attempts
-``effectlog.requests``            counter       {request}   effect, destination              requests about to be made
-``effectlog.effects.completed``   counter       {effect}    effect, destination              completed records
-``effectlog.replays``             counter       {replay}    effect                           replays from the journal
-``effectlog.resends``             counter       {request}   effect, destination              requests sent in doubt
-``effectlog.holds``               counter       {run}       task                             attempts ended ``held``
-``effectlog.lease.losses``        counter       {attempt}   task                             attempts that lost a lease
-``effectlog.takeovers``           counter       {takeover}  task, reason                     runs taken over
-``effectlog.dead_letters``        counter       {run}       task                             runs that ended ``failed``
-``effectlog.queue.wait``          histogram     s           task                             from due to claimed
-``effectlog.attempt.duration``    histogram     s           task, outcome                    from claim to recorded end
-``effectlog.request.duration``    histogram     s           effect, destination, outcome     one call of the function
-``effectlog.commit.duration``     histogram     s           store                            one transaction
-``effectlog.commit.batch_size``   histogram     {command}   store                            commands in a transaction
-``effectlog.takeover.duration``   histogram     s           task, outcome                    see below
-``effectlog.runs``                gauge         {run}       store, state                     pending, running, waiting, held
-``effectlog.runs.waiting``        gauge         {run}       store, wait.kind                 parked runs by their wait
-``effectlog.runs.failed``         gauge         {run}       store, task                      dead letters in the store
-``effectlog.due.oldest_age``      gauge         s           store, task                      how long a run or tick was due
-``effectlog.doubts.undecided``    gauge         {effect}    store                            doubts that need a person
-``effectlog.doubt.oldest_age``    gauge         s           store                            age of the oldest doubt
-``effectlog.questions.open``      gauge         {question}  store                            open approval questions
-``effectlog.question.oldest_age`` gauge         s           store                            age of the oldest question
-``effectlog.destinations.paused`` gauge         {pause}     store, destination, reason       1 if paused, otherwise 0
-================================= ============= =========== ================================ ==========================
-
-Attribute names have the prefix ``effectlog.``, as in ``effectlog.task``; state is ``effectlog.run.state``.
 A pause's reason is ``manual`` or ``automatic``, and its destination is the name of the rate limit.
 
 A takeover's reason is ``expired`` (the lease expired), ``process dead`` (the operating system reported the
 owner dead before that) or ``released`` (the owner shut down). The time of a process's death is unknown, so
 ``effectlog.takeover.duration`` runs from the earlier attempt's recorded end to the next claim. That metric's
-``outcome`` is the earlier attempt's: ``expired`` or ``released``. Every process with the log open reports
-gauges for the whole store, so take their maximum, not their sum. Gauges are read at collection time, without
+``outcome`` is the earlier attempt's: ``expired`` or ``released``. Gauges are read at collection time, without
 loading ended runs. A slow read, such as of 100,000 waiting runs, is cached for up to a minute.
 
 A worker initialises the counters of its declared tasks and effects to 0. Each attempt is recorded both in
@@ -142,19 +99,18 @@ A worker initialises the counters of its declared tasks and effects to 0. Each a
 For Prometheus
 --------------
 
-``serve(health="127.0.0.1:8081")`` and ``effectlog worker --health`` serve the same metrics at ``/metrics``,
-with or without an SDK. Prometheus names use underscores and include the unit: ``effectlog_attempts_total``,
-``effectlog_queue_wait_seconds``. The labels are ``task``, ``effect``, ``destination``, ``outcome``,
+``serve(health="127.0.0.1:8081")`` serves ``/metrics``, as ``effectlog worker --health`` does. Prometheus
+names use underscores and include the unit. The labels are ``task``, ``effect``, ``destination``, ``outcome``,
 ``reason``, ``state`` and ``kind``. Store-wide gauges are read at most once every 15 seconds.
 ``effectlog_worker_ready`` is 1 if the worker's ``/ready`` check succeeds, and 0 otherwise.
 
 Logs
 ----
 
-All log lines go to the standard logger ``effectlog``. Where applicable, ``extra`` holds ``run_id``, ``task``,
-``attempt``, ``effect_key``, ``idempotency_key`` and ``correlation_id``. A takeover is logged at INFO, and the
-resend of an effect in doubt at WARNING. An attempt logs inside its span, so the SDK's logging integration can
-add trace ids.
+An attempt logs inside its span, so the SDK's logging integration can add trace ids. A traceback is logged for
+a run's first failure, for a new type of error and for the dead letter. If ``effect_keys=False`` hides a key
+in a traceback, the record has ``exc_text`` and no ``exc_info``. A worker's ``--log-level debug`` omits the
+database driver's records, because they contain values.
 
 Exporters
 ---------

@@ -1,5 +1,4 @@
-"""The documented tables are what is emitted: names, instruments, units and attributes of metrics, attributes
-of spans."""
+"""The manual's spans and metrics, and the docstring's attributes, are exactly what is emitted."""
 
 from __future__ import annotations
 
@@ -9,6 +8,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from support import ROOT
 
 from effectlog import (
     Applied,
@@ -29,8 +29,11 @@ from effectlog.store import commands as c
 if TYPE_CHECKING:
     from support.telemetry_seen import Seen
 
-here: dict[str, Any] = {}
+Metrics = dict[str, tuple[str, bool, set[str]]]
+"""For each name: the instrument, whether it measures seconds, and the attributes."""
+KINDS = {"Sum": "counter", "Histogram": "histogram", "Gauge": "gauge"}
 
+here: dict[str, Any] = {}
 
 BANK = Destination("bank", key_field="key", retention=timedelta(days=1), settle=timedelta(0))
 
@@ -93,23 +96,48 @@ async def napping() -> None:
     await sleep("nap", 1.1)
 
 
-def table(title: str) -> dict[str, list[str]]:
-    """The rows of the documentation's table below a title: the first column's name, and the others' text."""
-    text = (telemetry.__doc__ or "").split(title, 1)[1]
-    rules = list(re.finditer(r"^=+( +=+)+$", text, re.MULTILINE))[:3]
-    columns = [m.span() for m in re.finditer("=+", rules[0][0])]
-    rows = text[rules[1].end() : rules[2].start()].strip("\n").splitlines()
+@effect(key="unbook")
+async def unbook() -> None: ...
+
+
+@effect(key="book", approval="Book it?", undo=unbook)
+async def book() -> None: ...
+
+
+@durable_task(name="counted.booking", retry=Retry(max_attempts=1))
+async def booking() -> None:
+    await book()
+    raise LookupError("only a failed run can be undone")
+
+
+def table(heading: str) -> list[list[str]]:
+    """The cells of the page's table whose first column has this heading."""
+    page = (ROOT / "docs" / "telemetry.md").read_text(encoding="utf-8")
+    rows = page.split(f"\n| {heading} |")[1].partition("\n\n")[0].splitlines()[2:]
+    return [[cell.strip(" `") for cell in row.strip("|").split("|")] for row in rows]
+
+
+def documented(*instruments: str) -> Metrics:
     return {
-        row[slice(*columns[0])].strip(" `"): [
-            row[start : None if last else end].strip() for start, end, last in ends(columns)
-        ]
-        for row in rows
-        if row.startswith("``")
+        f"effectlog.{name}": (
+            instrument,
+            meaning.startswith("seconds"),
+            {f"effectlog.{attribute}" for attribute in attributes.split(", ")},
+        )
+        for instrument in instruments
+        for name, meaning, attributes in table(instrument)
     }
 
 
-def ends(columns: list[tuple[int, int]]) -> list[tuple[int, int, bool]]:
-    return [(start, end, at == len(columns) - 1) for at, (start, end) in enumerate(columns)][1:]
+def emitted(seen: Seen) -> Metrics:
+    return {
+        name: (
+            KINDS[metric["kind"]],
+            metric["unit"] == "s",
+            {key for attributes, _ in metric["points"] for key in attributes},
+        )
+        for name, metric in seen.metrics().items()
+    }
 
 
 async def everything(store: str, seen: Seen) -> None:
@@ -157,37 +185,33 @@ async def lose_and_release(log: EffectLog) -> None:
         await asyncio.wait_for(released.result(), 20)
 
 
-KINDS = {"Sum": "counter", "Histogram": "histogram", "Gauge": "gauge"}
+@pytest.mark.slow
+async def test_every_documented_span_is_emitted_and_no_other(store: str, seen: Seen) -> None:
+    await everything(store, seen)
+    async with EffectLog(store) as log, log.worker():
+        approved, rejected = await log.enqueue_many(booking, [(), ()])
+        for run in (approved, rejected):
+            with pytest.raises(RunHeld):
+                await run.result(20)
+        await rejected.send("news", 1, by="test")
+        await log.reject(rejected.id, "book", by="test")
+        await log.approve(approved.id, "book", by="test")
+        with pytest.raises(RunFailed):
+            await approved.result(20)
+        await approved.undo(by="test")
+    found = {(re.sub(" .+", " *", span.name), span.kind.name.lower()) for span in seen.spans}
+    assert found == {(re.sub(" .+", " *", name), kind) for name, kind, _ in table("span")}
 
 
 @pytest.mark.slow
 async def test_every_documented_metric_is_emitted_and_no_other(store: str, seen: Seen) -> None:
     await everything(store, seen)
-    found = seen.metrics()
-
-    emitted = {
-        name: (
-            KINDS[metric["kind"]],
-            metric["unit"],
-            {
-                key.removeprefix("effectlog.").removeprefix("run.")
-                for attributes, _ in metric["points"]
-                for key in attributes
-            },
-        )
-        for name, metric in found.items()
-    }
-    gauges = {name: row for name, row in table("Metrics\n-----").items() if row[0] == "gauge"}
-    documented = {
-        name: (row[0], row[1], set(row[2].split(", ")))
-        for name, row in table("Metrics\n-----").items()
-        if name not in gauges
-    }
+    found = emitted(seen)
     attributes = {
         *("messaging.system", "messaging.operation.name", "messaging.destination.name", "error.type"),
     }
-    assert emitted.pop("messaging.process.duration") == ("histogram", "s", attributes)
-    assert emitted == documented
+    assert found.pop("messaging.process.duration") == ("histogram", True, attributes)
+    assert found == documented("counter", "histogram")
     for name, value in {
         "attempts": 13,
         "holds": 1,
@@ -222,9 +246,9 @@ async def test_gauges_tell_of_the_whole_store_while_it_is_open(store: str, seen:
         assert seen.total("effectlog.runs.waiting", **{"wait.kind": "timer"}) == 1
         assert seen.total("effectlog.runs.waiting", **{"wait.kind": "signal"}) == 0
         assert 0 < seen.total("effectlog.doubt.oldest_age") < 20
-        gauges = {name: row for name, row in table("Metrics\n-----").items() if row[0] == "gauge"}
-        assert set(gauges) == set(GAUGES)
-        assert {name: seen.metrics()[name]["unit"] for name in gauges} == {n: r[1] for n, r in gauges.items()}
+        await log.pause_destination(BANK, by="test")
+        found = emitted(seen)
+        assert {name: found[name] for name in GAUGES} == documented("gauge")
     assert "effectlog.runs" not in seen.metrics()
 
 
@@ -239,4 +263,4 @@ async def test_every_attribute_of_ours_is_documented_and_used(store: str, seen: 
         for key in (holder.attributes or {})
         if key.startswith("effectlog.")
     }
-    assert used == set(table("Attributes beside"))
+    assert used == set(re.findall(r"(?m)^``(\S+)`` +(?:string|bool|int|double) ", telemetry.__doc__ or ""))
