@@ -25,7 +25,10 @@ class EffectKeyAuth(KeyAuth, httpx.Auth):
         default_header: the header name for effects without a destination. By default they send no header.
     """
 
-    def __init__(self, then: httpx.Auth | None = None, *, default_header: str | None = None) -> None:
+    def __init__(
+        self, then: httpx.Auth | tuple[str, str] | None = None, *, default_header: str | None = None
+    ) -> None:
+        then = httpx.BasicAuth(*then) if isinstance(then, tuple) else then
         super().__init__(then or httpx.Auth(), default_header)
 
 

@@ -126,6 +126,16 @@ class Challenged(httpx.Auth):
 
 
 @effect_with(STRIPE)
+def test_a_user_and_password_log_in_as_without_the_adapter(
+    inside: Request, server: tuple[str, list[dict[str, str]]]
+) -> None:
+    url, received = server
+    for library, adapter in [(httpx, tuple), (httpx, EffectKeyAuth), (httpx2, for_httpx2.EffectKeyAuth)]:
+        library.post(url, auth=adapter(("me", "secret")))
+    assert [headers["Authorization"] for headers in received] == ["Basic bWU6c2VjcmV0"] * 3
+
+
+@effect_with(STRIPE)
 async def test_another_authentication_still_runs_to_its_end(
     inside: Request, server: tuple[str, list[dict[str, str]]]
 ) -> None:

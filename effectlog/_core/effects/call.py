@@ -324,11 +324,11 @@ class Call(CallState):
             if spec.transactional:
                 self._check_not_committed(error)
                 return await after_rollback(self, error)
-            sent_keys.check_error(self, keyed=scope.keyed, resent=effect.open_requests > 1)
+            sent_keys.check_error(self, scope, resent=effect.open_requests > 1)
             return await after_error(self, error, scope)
         else:
             note_response(self, scope)
-            sent_keys.check_return(self, keyed=scope.keyed, resent=effect.open_requests > 1)
+            sent_keys.check_return(self, scope, resent=effect.open_requests > 1)
             return True, value if spec.transactional else await self.complete(value)
         finally:
             if self.submitted is not None:

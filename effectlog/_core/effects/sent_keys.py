@@ -9,9 +9,11 @@ import json
 import threading
 from functools import lru_cache
 
+from effectlog._base.model import Policy
 from effectlog._base.user_warnings import is_first_in_process, warn
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.clients.stripe_sdk import is_stripe, patch_on_import, patch_sdk, unbound_writer
+from effectlog._core.context import Request
 from effectlog._core.effects.call_state import CallState
 from effectlog.store.rows import EffectRow
 
@@ -59,13 +61,14 @@ def _with_note(contract: str, note: str, attempt: int) -> str:
     return json.dumps(json.loads(contract) | {note: attempt})
 
 
-def check_return(state: CallState, *, keyed: bool, resent: bool) -> None:
+def check_return(state: CallState, request: Request, *, resent: bool) -> None:
     """Warn if a function has returned without a key, although its contract or its resend needed one."""
-    name, contract = state.spec.name, state.spec.destination
+    name, contract, keyed = state.spec.name, state.spec.destination, request.keyed
     _ever_keyed[name] = keyed or _ever_keyed.get(name, False)
     if keyed:
         _check_threads(state)
         return
+    _check_adapter(state, request)
     if contract is not None and contract.deduplicates:
         cure = "Send operation_id() as the idempotency key"
         if is_stripe(contract) and not patch_sdk():
@@ -77,6 +80,19 @@ def check_return(state: CallState, *, keyed: bool, resent: bool) -> None:
         )
     elif resent:
         _warn_of_duplicate(state)
+
+
+def _check_adapter(state: CallState, request: Request) -> None:
+    """Warn if an effect that is to be resent has written through an adapter that knew no header."""
+    spec = state.spec
+    unkeyed = request.writes and not request.keyed and not request.to_stripe
+    if unkeyed and spec.destination is None and spec.declared_doubt and spec.policy is Policy.RESEND:
+        _warn_once(
+            state,
+            "has no destination=, so its client's adapter sent no idempotency key, and a resend may be a "
+            "duplicate. Declare destination=Destination(NAME, key_field=HEADER), or on_repeat='ignores' in "
+            f"it to accept duplicates. {_OWN_KEY}",
+        )
 
 
 def has_unbound_write(state: CallState) -> bool:
@@ -93,15 +109,16 @@ def _check_threads(state: CallState) -> None:
         )
 
 
-def check_error(state: CallState, *, keyed: bool, resent: bool) -> None:
+def check_error(state: CallState, request: Request, *, resent: bool) -> None:
     """Note whether a function that raised has used a key. Warn if this was a resend without one."""
     if is_stripe(state.spec.destination):
         _check_threads(state)
         return  # The function may have raised before the SDK got its key.
-    _ever_keyed[state.spec.name] = keyed or _ever_keyed.get(state.spec.name, False)
+    _check_adapter(state, request)
+    _ever_keyed[state.spec.name] = request.keyed or _ever_keyed.get(state.spec.name, False)
     if resent:
         check_resend(state)
-    elif not keyed:
+    elif not request.keyed:
         state.attempt.errors.unkeyed[state.call.key] = state
 
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import httpx
 import pytest
+from support import peers
 
 from effectlog import (
     Destination,
@@ -60,6 +61,25 @@ async def test_a_contract_without_a_key_warns_once_at_the_first_run(
     assert warning.filename == __file__
     await log.run(task)
     assert len(warned) == 1
+
+
+@pytest.mark.parametrize(
+    ("method", "options", "warns"),
+    [
+        ("POST", {}, True),
+        ("GET", {}, False),
+        ("POST", {"in_doubt": "hold"}, False),
+        ("POST", {"destination": BANK}, False),
+        ("POST", {"destination": Destination("chat", on_repeat="ignores")}, False),
+    ],
+)
+async def test_an_adapter_without_a_contract_warns_at_the_first_run(
+    method: str, options: dict[str, Any], warns: bool, log: EffectLog, warned: list[warnings.WarningMessage]
+) -> None:
+    with peers.answering(200, {}) as (url, _), httpx.Client(auth=EffectKeyAuth()) as client:
+        await log.run(task_of(lambda: client.request(method, url), **{"in_doubt": "resend"} | options))
+    found = [(one.filename, "adapter sent no idempotency key" in str(one.message)) for one in warned]
+    assert found == [(__file__, True)] * warns
 
 
 async def test_the_warning_points_at_an_async_method(
