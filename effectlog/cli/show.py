@@ -352,7 +352,7 @@ def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
 
 def _value_text(value: object) -> str:
     """Format a value as JSON, truncated if it would fill the screen."""
-    text = value_text(value)
+    text = value_text(jsonable(value))
     if len(text) <= _NEWEST * width():
         return text
     return f"{text[: width() // 2]}… ({size(len(text))}; whole with --json)"
@@ -379,7 +379,8 @@ def _attempt(same: Sequence[AttemptRecord]) -> tuple[object, ...]:
         number, outcome = f"{same[0].number}-{number}", f"{_outcome(last)} {len(same)} times"
     elif last.ended_at is not None:
         took = span((last.ended_at - last.started_at).total_seconds())
-    return number, outcome, moment(last.started_at), took, last.worker, error_text(last.error)
+    error = error_text(last.error).removeprefix("WorkerLost: worker lost: ")  # The outcome says so.
+    return number, outcome, moment(last.started_at), took, last.worker, error
 
 
 def _effect(effect: EffectRecord) -> tuple[object, ...]:

@@ -13,9 +13,9 @@ from effectlog._base.printable import listed
 from effectlog._core.features.children.tree import below
 from effectlog._core.runs.service import RunService
 from effectlog._tools.operator.formats import ago, effect_state, totals
-from effectlog._tools.operator.run_notes import notes_about, wait_of
+from effectlog._tools.operator.run_notes import notes_about, wait_of, why_no_retry
 from effectlog._tools.operator.undo_progress import progress_of
-from effectlog._tools.operator.words import plain, why_no_retry
+from effectlog._tools.operator.words import plain
 from effectlog.clock import utc
 from effectlog.errors import RunNotFound
 from effectlog.log import EffectLog

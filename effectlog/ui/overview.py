@@ -17,7 +17,7 @@ from effectlog._core.runs.records import folded
 from effectlog._core.runs.service import RunService
 from effectlog._core.worker.worker_status import worker_of
 from effectlog._tools.doctor.examination import about_unreadable, unreadable
-from effectlog._tools.operator.words import why_no_retry
+from effectlog._tools.operator.run_notes import why_no_retry
 from effectlog._tools.operator.workers import known_tasks, pauses, unserved_queues, workers_of
 from effectlog.clock import utc
 from effectlog.log import EffectLog

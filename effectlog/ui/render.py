@@ -15,6 +15,7 @@ from starlette.responses import HTMLResponse, RedirectResponse
 from effectlog._base.model import RunState
 from effectlog._base.printable import counted, listed, moment, printable
 from effectlog._core.keys import operation_id
+from effectlog._core.runs.records import jsonable
 from effectlog._tools.operator import words
 from effectlog._tools.operator.formats import ago, effect_state, pace, why_replayed
 from effectlog.log import EffectLog
@@ -37,7 +38,7 @@ def _when(at: datetime | None) -> Markup:
 
 def _value(value: object, most: int = 5000) -> str:
     """Format a stored value as JSON, truncated to ``most`` characters because it may be megabytes long."""
-    text = words.value_text(value)
+    text = words.value_text(jsonable(value))
     more = f"… ({len(text):,} characters; 'effectlog show --json' has them all)" if len(text) > most else ""
     return printable(text[:most]) + more
 

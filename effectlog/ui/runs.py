@@ -23,7 +23,7 @@ from effectlog._core.runs.records import folded, run_summary
 from effectlog._core.runs.resolve import named_effect
 from effectlog._core.runs.service import RunService, side_by_side
 from effectlog._tools.operator.parsing import read_id
-from effectlog._tools.operator.run_notes import notes_about
+from effectlog._tools.operator.run_notes import notes_about, why_no_retry
 from effectlog._tools.operator.run_search import ids_like, may_name_a_run, runs_keyed_like
 from effectlog._tools.operator.words import error_text
 from effectlog.errors import ActionRefused, NotInDoubt
@@ -53,6 +53,9 @@ async def runs(request: Request) -> Response:
         found = await selected.find(service, query)
     notes = await notes_about(service, found.runs, lambda run_id: run_id[-8:])
     dead = [run.row.task for run in found.runs if run.row.state is RunState.FAILED]
+    permanent = sum(
+        run.row.state is RunState.FAILED and bool(why_no_retry(run.row.error)) for run in found.runs
+    )
     return await page(
         request,
         "runs.html",
@@ -61,6 +64,7 @@ async def runs(request: Request) -> Response:
         cause=selected.cause,
         wanted=wanted,
         before=found.before,
+        all_permanent=permanent == len(found.runs) and not found.before,
         all_states=list(RunState),
         ages=list(_AGES),
         may_erase=await visitor.may_each(Action.ERASE, dead),

@@ -52,6 +52,7 @@ def test_a_crash_is_told_in_the_words_of_the_page_and_json_keeps_its_own(termina
         execute(terminal, CRASHES)
     shown, doubts = terminal.inside("show", "--key", "order").out, terminal.inside("doubts").out
     assert "expired: worker lost" in shown
+    assert shown.count("worker lost") == 1
     assert "so a person must decide" in shown
     for text in (shown, doubts):
         assert "the run uses the result that you enter" in text

@@ -18,8 +18,8 @@ from effectlog._core.runs.records import run_summary
 from effectlog._core.runs.service import RunService
 from effectlog._core.worker.worker_status import worker_of
 from effectlog._tools.operator.formats import size, span
+from effectlog._tools.operator.run_notes import why_no_retry
 from effectlog._tools.operator.undo_progress import undos_of
-from effectlog._tools.operator.words import why_no_retry
 from effectlog._tools.operator.workers import (
     NEWEST,
     SlotUsage,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from effectlog._base.error_info import is_final, type_name
 from effectlog._base.model import (
     UNREADABLE_HERE,
     ErrorInfo,
@@ -30,6 +31,7 @@ from effectlog._tools.operator.workers import (
     workers_of,
 )
 from effectlog.clock import utc
+from effectlog.errors import EffectRejected
 from effectlog.store.rows import StoredSummary
 from effectlog.store.rules.late_outcomes import executing_now
 
@@ -60,6 +62,15 @@ async def wait_of(service: RunService, run: RunRecord, short: Callable[[str], st
     summary = await service.summary(run.id)
     notes = await notes_about(service, [summary], short)
     return notes.awaited(run.waiting) + notes.afterwards(summary)
+
+
+def why_no_retry(error: ErrorInfo | None) -> str:
+    """Explain why a retry would end with this error again, or return "" if it could help."""
+    if error is not None and error.type == type_name(EffectRejected):
+        return "an effect was not approved. To send it anyway, start a new run for what is left to do"
+    if is_final(error):
+        return "an effect has failed permanently. Start a new run, with another key, for what is left to do"
+    return ""
 
 
 def _pause(limit: LimitRecord) -> str:

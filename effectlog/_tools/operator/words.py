@@ -6,10 +6,7 @@ import json
 import re
 from typing import Any
 
-from effectlog._base.error_info import is_final, type_name
 from effectlog._base.model import ErrorInfo
-from effectlog._core.runs.records import jsonable
-from effectlog.errors import EffectRejected
 
 _TERMS = {
     "timed_out": "timed out",
@@ -70,18 +67,9 @@ def error_text(error: ErrorInfo | None) -> str:
     return ": ".join(filter(None, (name(error.type), error.message)))
 
 
-def why_no_retry(error: ErrorInfo | None) -> str:
-    """Explain why a retry would end with this error again, or return "" if it could help."""
-    if error is not None and error.type == type_name(EffectRejected):
-        return "an effect was not approved. To send it anyway, start a new run for what is left to do"
-    if is_final(error):
-        return "an effect has failed permanently. Start a new run, with another key, for what is left to do"
-    return ""
-
-
 def value_text(value: object) -> str:
-    """Format a stored value as JSON, with a Pydantic model's attributes but not its bookkeeping."""
-    return json.dumps(json.loads(json.dumps(jsonable(value)), object_hook=_attributes), ensure_ascii=False)
+    """Format the result of ``jsonable``, with a Pydantic model's attributes but not its bookkeeping."""
+    return json.dumps(json.loads(json.dumps(value), object_hook=_attributes), ensure_ascii=False)
 
 
 def _attributes(fields: dict[str, Any]) -> dict[str, Any]:

@@ -104,6 +104,7 @@ REWORDED = {
     "kept locked by somebody else": "locked by another session",
     "kept, and not asked for yet": "stored, but not awaited yet",
     "nobody is asked anything": "no open questions",
+    r'effects are not sent again\n" in found': r'effects are not sent again.\n" in found',
     "nothing of that is in doubt, but": "no doubts match; other doubts:",
     "seconds from 0 on, as": "seconds from 0 onwards, as",
     "text of 1 to 512": "string of 1 to 512",
