@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-from collections.abc import Iterable, Sequence
+import threading
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from itertools import compress
 from typing import IO, Any
@@ -18,7 +20,8 @@ from effectlog._tools.operator.formats import shortened
 
 def echo(text: str, *, err: bool = False, file: IO[Any] | None = None, nl: bool = True) -> None:
     """Write the escaped text, followed by a newline unless ``nl`` is false."""
-    click.echo(printable(text), err=err, file=file, nl=nl)
+    with progress_hidden():
+        click.echo(printable(text), err=err, file=file, nl=nl)
 
 
 def discard_output() -> None:
@@ -34,9 +37,31 @@ def stderr_is_stdout() -> bool:
         return False
 
 
-def progress(text: str) -> None:
-    """Overwrite the progress line on standard error."""
-    click.echo(f"\r{printable(text)}\r", nl=False, err=True)
+class _ProgressLine:
+    """The terminal's last line. The cursor rests at its start, so that a typed ``^C`` is wiped with it."""
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        self._text = ""
+
+    def show(self, text: str) -> None:
+        with self.lock, suppress(OSError):  # A terminal that has gone must not stop the work.
+            if text != self._text:
+                # A line that has wrapped can't be wiped. Some terminals report no width.
+                room = (os.get_terminal_size(sys.stderr.fileno()).columns or 80) - 1
+                padded, self._text = text.ljust(len(self._text)), text
+                click.echo(f"\r{printable(padded)[:room]}\r", nl=False, err=True)
+
+
+progress_line = _ProgressLine()
+
+
+@contextmanager
+def progress_hidden() -> Iterator[None]:
+    """Keep the progress line off the screen while something else is printed or asked."""
+    with progress_line.lock:
+        progress_line.show("")
+        yield
 
 
 def redraw(text: str) -> None:
@@ -65,7 +90,8 @@ def confirm(warning: str, question: str) -> None:
     """Print the warning. In a terminal, ask for confirmation and raise click.Abort if the user declines."""
     echo(f"effectlog: {one_line(warning)}", err=True)
     if sys.stdin.isatty() and sys.stderr.isatty():
-        click.confirm(question, abort=True, err=True)
+        with progress_hidden():
+            click.confirm(question, abort=True, err=True)
 
 
 # --- Tables -------------------------------------------------------------------------------------------------

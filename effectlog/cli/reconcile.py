@@ -7,6 +7,7 @@ import re
 import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import click
@@ -26,6 +27,7 @@ from effectlog.cli.doubts import nothing_found
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import id_value, usage_of
 from effectlog.cli.output import echo
+from effectlog.cli.progress import Progress
 from effectlog.clock import utc
 from effectlog.errors import ActionRefused
 from effectlog.log import EffectLog
@@ -182,15 +184,21 @@ def reconcile(
             await warn_of_codec(log, journal.doubts[-1][0].run_id)
         return journal, "" if cli.as_json or plan_id or journal.doubts else await nothing_found(log)
 
-    journal, nothing = cli.write(look)
-    # Read the files outside the event loop, so that Ctrl-C interrupts a large read immediately.
-    found, recorded = make_plan(journal, files, id_column, wanted, encoding), None
+    with Progress("reading the store") as progress:
+        journal, nothing = cli.write(look)
+        progress.show("comparing the export's lines")
+        # Read the files outside the event loop, so that Ctrl-C interrupts a large read immediately.
+        found, recorded = make_plan(journal, files, id_column, wanted, encoding, progress.advance), None
     if plan_id is not None:
         if found.id != plan_id:
             reason = f"the plan is {found.id} now; review it by running the command without --apply"
             raise ActionRefused(f"nothing was recorded: {reason}", run_id="", reason=reason)
         source = ", ".join(os.fsencode(Path(file).name).decode(errors="backslashreplace") for file in files)
-        recorded = cli.write(lambda log: record(log.run_service, found, by=by, source=source))
+        with Progress("opening the store") as progress:
+            counter = partial(progress.show, "recording answers")
+            recorded = cli.write(
+                lambda log: record(log.run_service, found, by=by, source=source, progress=counter)
+            )
     if cli.as_json:
         echo(dumps(_as_json(found, recorded)))
     else:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from effectlog._base.model import RunRecord, RunState
 from effectlog._base.printable import counted, one_line, shell_word
+from effectlog._base.validation import MOST
 from effectlog._core.features.children.tree import aftermath_among, aftermath_of, cancel_tree
 from effectlog._core.features.schedules.ticker import list_schedules
 from effectlog._core.features.undo.request import begin_undo, check_by, handled_before, until_cancelled
@@ -31,6 +32,7 @@ from effectlog.cli.command import Invocation, View, command
 from effectlog.cli.json_output import dumps, dumps_each
 from effectlog.cli.options import limit_option, print_parsed_times, time_option, watch_option
 from effectlog.cli.output import Column, Failure, confirm, discard_output, echo, is_terminal, short_id, table
+from effectlog.cli.progress import Progress
 from effectlog.cli.run_name import RunName
 from effectlog.errors import ActionRefused, EffectLogError, RunNotFound
 from effectlog.log import EffectLog
@@ -131,7 +133,7 @@ async def _print_whole(log: EffectLog, filters: RunFilters, limit: int, before: 
 
 
 def _next_page(shown: int, last: str) -> str:
-    return f"{shown} runs shown; for older ones add --before {shell_word(last)}"
+    return f"{counted(shown, 'run')} shown; for older ones add --before {shell_word(last)}"
 
 
 def _one_by_one(runs: list[RunRecord]) -> Iterator[RunRecord]:
@@ -172,7 +174,9 @@ def retry(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters, force:
     """
     _check_selection(cli, run_ids, filters)
     filters["state"] = filters["state"] or RunState.FAILED
-    if (since := cli.write(lambda log: _aftermath(log.run_service, run_ids, filters))) is not None:
+    with Progress("checking the runs"):
+        since = cli.write(lambda log: _aftermath(log.run_service, run_ids, filters))
+    if since is not None:
         confirm(since, "Retry all the same?")
     _apply_to_runs(cli, partial(_retry, force=force), "retried", run_ids, filters)
 
@@ -309,6 +313,7 @@ def _apply_to_runs(  # noqa: C901
     raised at the end, as a single Failure.
     """
     done: list[str] = []
+    label = f"{click.get_current_context().command.name} runs"
 
     async def act(log: EffectLog, run_id: str) -> None:
         line = await action(log, run_id)
@@ -318,23 +323,34 @@ def _apply_to_runs(  # noqa: C901
 
     async def to_named(log: EffectLog) -> dict[str, str]:
         refused = {}
-        for typed in dict.fromkeys(run_ids):
+        for typed in progress.each(label, [*dict.fromkeys(run_ids)]):
             try:
                 await act(log, await run_id_of(log.run_service, typed))
             except EffectLogError as error:
                 refused[typed] = str(error)
         return refused
 
+    async def act_and_count(log: EffectLog, run_id: str) -> None:
+        try:
+            await act(log, run_id)
+        finally:
+            progress.advance()
+
     async def to_matching(log: EffectLog) -> dict[str, str]:
         chosen = await _typed_filter(log.run_service, verb, filters)
         await _confirm_shared_key(log.run_service, chosen)
-        _, refused = await log.run_service.each(chosen, partial(act, log))
+        # The store matches only one word of a message, so it would count too many.
+        progress.show(
+            label, 0, 0 if chosen.message else await log.run_service.count(replace(chosen, limit=MOST))
+        )
+        _, refused = await log.run_service.each(chosen, partial(act_and_count, log))
         if not done and not refused:
             await _explain_key(log.run_service, chosen.idempotency_key)
             await _explain_no_runs(log.run_service, chosen)
         return refused
 
-    refused = cli.write(to_named if run_ids else to_matching)
+    with Progress("finding the runs") as progress:
+        refused = cli.write(to_named if run_ids else to_matching)
     if cli.as_json:
         echo(dumps({"done": done, "refused": refused}))
     elif not run_ids:

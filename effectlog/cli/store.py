@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import sys
 from contextlib import suppress
 from dataclasses import asdict
 from datetime import timedelta
@@ -24,7 +23,8 @@ from effectlog._tools.operator.run_search import run_id_of
 from effectlog.cli.command import Invocation, check_store_file, command, load
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import checked_store, codec_option, duration, json_option, keep_keys_option
-from effectlog.cli.output import Failure, echo, progress
+from effectlog.cli.output import Failure, echo
+from effectlog.cli.progress import Progress
 from effectlog.cli.run_name import RunName, run_options
 from effectlog.codec.named import named_codec
 from effectlog.errors import RunNotFound
@@ -41,7 +41,8 @@ def migrate(cli: Invocation) -> None:
         opened = log.run_service.engine.store
         return opened.name, opened.migrated if isinstance(opened, TellsMigrations) else ()
 
-    name, added = cli.write(bring_up_to_date, create=True)
+    with Progress("migrating the store"):
+        name, added = cli.write(bring_up_to_date, create=True)
     cli.report({"store": name, "migrated": added}, f"{name}: {_migration_summary(added)}")
 
 
@@ -63,7 +64,8 @@ def backup(cli: Invocation, file: str) -> None:
     store = resolve_store(cli.store)  # It stays closed, because opening it would migrate it.
     if not isinstance(store, BacksUp):
         raise Failure(f"{store.name} is backed up by its server's own tools, such as pg_dump")
-    asyncio.run(store.backup(file))
+    with Progress("copying the store"):
+        asyncio.run(store.backup(file))
     cli.report({"file": file}, f"{file}: a complete copy of the store, ready to open")
 
 
@@ -89,9 +91,6 @@ def purge(cli: Invocation, older_than: str, state: str | None, keep_keys: float 
     age = duration(older_than, "--older-than")
     states = _ENDED if state is None else (RunState(state),)
 
-    def show_count(count: int) -> None:
-        progress(f"{counted(count, 'run')} so far")
-
     async def remove(log: EffectLog) -> int:
         checked_keep_keys(log.run_service.engine, keep_keys, age.total_seconds(), "purge(keep_keys")
         if not yes and (ambiguity := minutes_or_months(older_than)):
@@ -105,12 +104,13 @@ def purge(cli: Invocation, older_than: str, state: str | None, keep_keys: float 
             echo(_FREES_KEYS, err=True)
         if not cli.as_json:
             echo(f"purging runs that ended more than {in_words(age)} ago", err=True)
-        counter = show_count if sys.stderr.isatty() else None
+        counter = partial(progress.show, "deleting runs")
         return await log.run_service.purge(
             age, states, counter, keep_keys, say=lambda _already_said: None, tell=partial(echo, err=True)
         )
 
-    count = cli.write(remove)
+    with Progress("finding the runs") as progress:
+        count = cli.write(remove)
     cli.report({"purged": count}, f"{counted(count, 'run')} purged")
 
 
@@ -156,15 +156,22 @@ def erase(
             return await run_id_of(service, typed)
         return typed
 
+    def show_count(done: int, total: int) -> None:
+        if done < total:
+            progress.show("erasing runs", done, total)
+        else:
+            progress.show("clearing the store's files")
+
     async def work(log: EffectLog) -> tuple[erasing.Plan, erasing.Erasure]:
         service, kept = log.run_service, math.inf if keep_keys is None else keep_keys
         named = (
             [await whole(service, typed) for typed in run_ids] if run.key is None else [await run.id(service)]
         )
         plan = await erasing.plan_erasure(service, named, correlation, kept)
-        return plan, await erasing.erase(service, plan) if yes else plan.outcome()
+        return plan, await erasing.erase(service, plan, show_count) if yes else plan.outcome()
 
-    plan, done = cli.write(work) if yes else cli.read(work)
+    with Progress("finding the runs") as progress:
+        plan, done = cli.write(work) if yes else cli.read(work)
     lines, verb = [], "erased" if yes else "would be erased"
     for run_id in done.erased:
         one = plan.runs[run_id]
@@ -202,14 +209,15 @@ def check_store(url: str | None, store: str | None, codec: str | None, as_json: 
         raise click.UsageError("name the store: effectlog check-store URL")
     check_store_file(checked_store(address), create=True)
     # Imported here because no other command may depend on the conformance suite.
-    from effectlog.testing.conformance import check_store as try_guarantees  # noqa: PLC0415
+    from effectlog.testing.conformance import GUARANTEES, _check_each  # noqa: PLC0415
 
     async def opened() -> Store:
         found: Store = resolve_store(address)
         await found.open()
         return found
 
-    report = asyncio.run(try_guarantees(opened))
+    with Progress("opening the store") as progress:
+        report = asyncio.run(_check_each(progress.each("checking guarantees", GUARANTEES), opened))
     if as_json:
         echo(dumps(report))
     else:

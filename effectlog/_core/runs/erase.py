@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 
@@ -154,20 +154,28 @@ def _needs_children(parent: RunOutline, keep_keys: float) -> bool:
     return parent.state is not RunState.SUCCEEDED and keep_keys < math.inf
 
 
-async def erase(log: RunService, plan: Plan) -> Erasure:
-    """Delete the plan's runs and no others. Descendants go first, so that a repeat finishes the work."""
-    engine = log.engine
+async def erase(
+    log: RunService, plan: Plan, progress: Callable[[int, int], object] = lambda *_: None
+) -> Erasure:
+    """Delete the plan's runs and no others. Descendants go first, so that a repeat finishes the work.
+
+    ``progress`` gets the number of runs handled and their total. Once they are equal, the files are cleared.
+    """
+    engine, done, total = log.engine, 0, len(plan.runs) - len(plan.skipped)
     depths = {run_id: len(plan.ancestors(run_id)) for run_id in plan.runs}
     for _, level in groupby(sorted(depths, key=depths.__getitem__, reverse=True), depths.get):
         run_ids = [run_id for run_id in level if run_id not in plan.skipped]
         for at in range(0, len(run_ids), BATCH):
             some = tuple(run_ids[at : at + BATCH])
+            progress(done, total)
+            done += len(some)
             callers = set(some)
             shared = tuple(run_id for run_id, caller in plan.shared.items() if caller in callers)
             # The negative age includes runs that ended before the clock was set back.
             await engine.commit(c.Purge(-CENTURY, ENDED, BATCH, some, plan.keep_keys, True, shared))
             for run_id in await engine.read(engine.store.states(some)):
                 plan.skip(run_id, "it was changed or locked during the erase; erase it again")
+    progress(total, total)
     try:
         await engine.read(key_keeper(engine.store, "erase").wipe())
     except StoreError as error:  # The caller must still learn which runs have gone.

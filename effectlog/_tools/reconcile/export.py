@@ -7,7 +7,7 @@ import csv
 import io
 import re
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from itertools import chain, islice
@@ -370,6 +370,7 @@ class Export:
         others: Collection[str] = (),
         expected: Iterable[str] = (),
         encoding: str | None = None,
+        on_line: Callable[[], object] = lambda: None,
     ) -> None:
         self.id_column = columns[0]
         self.read: list[str] = []
@@ -395,7 +396,7 @@ class Export:
         has_ids = False
         for path, name in zip(paths, self.files, strict=True):
             with _open_table(path, list(dict.fromkeys(columns)), encoding) as table:
-                has_ids |= self._read(name, table)
+                has_ids |= self._read(name, table, on_line)
         if not has_ids:
             raise ConfigurationError(
                 f"{', '.join(paths)}: there is no line with anything in column {self.id_column!r}"
@@ -423,10 +424,11 @@ class Export:
         numbers = (f"{one.number} of {one.file}" if len(self.files) > 1 else str(one.number) for one in lines)
         return f"line{'' if len(lines) == 1 else 's'} {', '.join(numbers)}"
 
-    def _read(self, name: str, table: Table) -> bool:
+    def _read(self, name: str, table: Table, on_line: Callable[[], object]) -> bool:
         """Read one file, and return whether its id column has any non-empty cell."""
         count, has_ids, longest_without, self._longest_worded = 0, False, 0, 0
         for number, row, fits in table.rows():
+            on_line()
             id_cell = row[table.places[self.id_column]].strip() if fits else ""
             for operation_id in dict.fromkeys(self._ids_in(row, id_cell)):
                 self._keep(operation_id, name, number, row, table if fits else None)

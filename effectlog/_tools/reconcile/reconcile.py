@@ -94,7 +94,12 @@ async def read_journal(log: RunService, which: DoubtFilter, wanted: Wanted) -> J
 
 
 def make_plan(
-    journal: Journal, paths: Sequence[str], id_column: str, wanted: Wanted, encoding: str | None = None
+    journal: Journal,
+    paths: Sequence[str],
+    id_column: str,
+    wanted: Wanted,
+    encoding: str | None = None,
+    on_line: Callable[[], object] = lambda: None,
 ) -> Plan:
     """Read the export files and return a plan for the doubts, without writing to the store.
 
@@ -110,6 +115,7 @@ def make_plan(
         ],
         expected=(known.operation_id for known in journal.known),
         encoding=encoding,
+        on_line=on_line,
     )
     columns, hints = {}, _encoding_hints(export, wanted)[:1]
     for name, good in journal.good.items():
@@ -141,10 +147,18 @@ def _encoding_hints(export: Export, wanted: Wanted) -> list[str]:
     ]
 
 
-async def record(log: RunService, agreed: Plan, *, by: str, source: str) -> Recorded:
+async def record(
+    log: RunService,
+    agreed: Plan,
+    *,
+    by: str,
+    source: str,
+    progress: Callable[[int, int], object] = lambda *_: None,
+) -> Recorded:
     """Commit a plan's answers, skipping the effects that have changed since the plan was made."""
     counts = Recorded()
     for start in range(0, len(agreed.answers), _AT_A_TIME):
+        progress(start, len(agreed.answers))
         page = agreed.answers[start : start + _AT_A_TIME]
         dead = await log.dead()
         commands = [_command(log, answer, by, source, dead) for answer in page]

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Awaitable, Callable, Container, Iterable
 from dataclasses import dataclass, field
 
 from effectlog._compat.earlier_paths import keep_as_attributes
@@ -103,6 +103,18 @@ async def check_store(
 
     Raises StoreError if the store can't be opened. A failed guarantee is listed in the report, not raised.
     """
+    chosen = [guarantee for guarantee in GUARANTEES if only is None or guarantee.name in only]
+    return await _check_each(chosen, open_store, advance=advance, shared=shared)
+
+
+async def _check_each(
+    guarantees: Iterable[Guarantee],
+    open_store: Callable[[], Awaitable[Store]],
+    *,
+    advance: Callable[[float], Awaitable[None] | None] | None = None,
+    shared: bool = True,
+) -> Report:
+    """Take the guarantees one at a time, so that the command line can count them."""
 
     async def pass_time(seconds: float) -> None:
         result = asyncio.sleep(seconds) if advance is None else advance(seconds)
@@ -112,9 +124,7 @@ async def check_store(
     store = await open_store()
     report = Report(store.name)
     try:
-        for guarantee in GUARANTEES:
-            if only is not None and guarantee.name not in only:
-                continue
+        for guarantee in guarantees:
             if guarantee.shared and not shared:
                 report.skipped[guarantee.name] = "separate instances of this store don't see the same data"
                 continue
