@@ -187,3 +187,15 @@ def test_a_line_a_warning_and_a_question_get_a_clean_line(start):
     assert not select.select([screen.keyboard], [], [], 0.3)[0], "the question was overwritten"
     os.write(screen.keyboard, b"y\n")
     assert screen.at_end() == "short\nshop:1: UserWarning: mind\neffectlog: careful\nGo on? [y/N]: y\n"
+
+
+@needs_pty
+@pytest.mark.postgres
+def test_the_matching_runs_are_counted_on_postgresql(terminal, postgres_database):
+    there = Terminal(terminal.folder, postgres_database)
+    with there.log() as log:
+        for number in range(3):
+            log.sync.enqueue(shop_app.fails, number)
+    with closing(Screen(there, "-m", "effectlog", "cancel", "--state", "pending")) as screen:
+        screen.wait_for("  0/3")
+        assert screen.at_end().endswith("\n3 runs cancelled or cancelling\n")
