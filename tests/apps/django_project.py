@@ -45,9 +45,9 @@ def build(folder: Path) -> Path:
     for name, code in re.findall(r"^```py\n# (\S+\.py)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL):
         with (folder / (name if "/" in name else f"site_/{name}")).open("a") as file:
             text = code.replace("django.tasks", "django_tasks") if django.VERSION < (6,) else code
-            file.write(text.replace("time.sleep(5)", "time.sleep(float(os.environ.get('PAUSE', 0)))"))
+            file.write(text.replace("order.save()", "time.sleep(float(os.getenv('PAUSE', 0))); order.save()"))
     tasks = folder / "shop" / "tasks.py"
-    tasks.write_text(f"import os\n{tasks.read_text()}\nimport shop.more\n")
+    tasks.write_text(f"import time\n{tasks.read_text()}\nimport shop.more\n")
     with (folder / "site_" / "settings.py").open("a") as file:
         file.write(f"import django\n{OVERRIDES}")
     files = {"more_tasks": "more", "checks": "test_more", "keyed_tasks": "keyed", "plain_calls": "plain"}

@@ -5,12 +5,15 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
+from contextlib import closing
+from functools import partial
 from importlib.util import find_spec
 from typing import Any
 
 import pytest
 from django_project import PAGE, Project, read_until
-from support.snippets import code_blocks
+from support.reader import Shell, is_shown
+from support.snippets import code_blocks, output_after
 
 from effectlog import EffectLog
 
@@ -23,19 +26,6 @@ django.setup()
 setup_test_environment()
 client = pytest.fixture(lambda: Client(), name="client")
 db = pytest.fixture(lambda: setup_databases(0, False), name="db")
-"""
-AROUND_THE_FRAGMENT = """
-import types, django, effectlog, effectlog.django
-
-django.setup()
-order = types.SimpleNamespace(pk=7)
-
-@effectlog.durable_task(name="ship")
-def ship(number):
-    print("shipped", number)
-
-with effectlog.django.get_log().sync.worker():
-    exec({!r})
 """
 
 
@@ -51,9 +41,17 @@ def test_manage_py_test_passes_and_never_opens_the_real_store(project: Project, 
 
 
 @pytest.mark.slow
-def test_the_page_s_ways_to_start_a_durable_task_share_one_run(project: Project) -> None:
-    (fragment,) = [code for code in code_blocks(PAGE, "py") if code.startswith("from ")]
-    assert project.run("-c", AROUND_THE_FRAGMENT.format(fragment)) == "shipped 7\n"
+def test_the_page_s_commands_print_what_it_shows(project: Project) -> None:
+    steps = [(code, shown) for code in code_blocks(PAGE, "sh") if (shown := output_after(code, PAGE))]
+    assert len(steps) == 3
+    with closing(Shell(project.folder)) as shell:
+        shell.enter("export SETTINGS={}")
+        for commands, shown in steps:
+            output = shell.enter(commands, partial(is_shown, shown=shown))
+            assert is_shown(output, shown), output
+            if commands.endswith("&\n"):
+                shell.enter("kill $!; wait")
+    assert shell.transcript.count("charging 1999") == shell.transcript.count("Subject:") == 1
 
 
 @pytest.mark.slow

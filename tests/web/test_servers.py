@@ -116,11 +116,11 @@ def test_another_process_answers_409_while_the_first_lives_and_takes_over_once_i
 @pytest.mark.slow
 def test_the_pages_fastapi_shop_survives_the_kill_that_the_page_describes(start, tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(FASTAPI)
-    order, first = {"cents": 1999, "card": "visa"}, start("shop", tmp_path)
-    with closing(first.begin("A-42", order)):
-        assert first.process.stdout.readline() == "charged 1999\n"
-        assert first.post("B-7", {"cents": 5, "card": "stolen"})[0] == 402  # Commits after that charge.
-        first.kill()
+    order, first = {"cents": 1999, "card": "visa"}, start("shop", tmp_path, CRASH="1")
+    assert first.post("B-7", {"cents": 5, "card": "stolen"})[0] == 402
+    with pytest.raises(ConnectionError):
+        first.post("A-42", order)
+    assert first.kill() == "charged 1999\n"
     second = start("shop", tmp_path)
     status, declined = second.post("B-7", {"cents": 5, "card": "stolen"})
     assert (status, declined["detail"]) == (402, "Your card was declined.")
