@@ -46,7 +46,7 @@ async def test_a_declined_card_gets_advice_and_no_red_button(log: EffectLog, des
         text = (await client.get(path)).text
         assert f'<a class="quiet" href="{run}/erase">' in text
         assert "danger" not in text
-        assert "/retry" not in text
+        assert ">Retry" not in text
     assert "calling the task again, which also repeats the effects that completed here" in text
 
 

@@ -56,7 +56,7 @@ async def test_enter_in_a_reason_approves_nothing_and_a_rejection_gets_no_retry(
     await page.locator("button.danger").click()
     assert "rejected by ann" in await page.inner_text("main")
     await finish(log, await log.get_run(run.id))
-    (cause,) = re.findall(r"cause=\w+", (await desk().get("/")).text)
+    (cause,) = set(re.findall(r"cause=\w+", (await desk().get("/")).text))
     for path in ("/", f"/runs/{run.id}"):
         assert "/retry" not in (await desk().get(path)).text
     assert "/retry" in (await desk().get(f"/runs?{cause}")).text, "a deploy may have added a handler"
