@@ -100,7 +100,7 @@ def test_every_page_is_reached_from_the_front_page() -> None:
 
 def test_lines_can_be_read_in_an_editor() -> None:
     lines = [line for text in TEXTS.values() for line in text.splitlines()]
-    prose = [line for line in lines if not line.startswith(("|", "![")) and "http" not in line]
+    prose = [line for line in lines if not line.startswith(("|", "![")) and "://" not in line]
     assert [line for line in prose if len(line) > 110] == []
 
 
