@@ -244,3 +244,27 @@ async def test_a_waiting_run_that_only_a_removed_key_can_read(terminal, monkeypa
     assert (await command("doctor", "--codec", "vault:new")).out.count("the codec can't read it: no key") == 1
     await command("cancel", run.id)
     assert (await command("doctor", "--codec", "vault:new")).code == 0
+
+
+@durable_task(key="quote")
+async def quote() -> int:
+    return 7
+
+
+@durable_task
+async def waits_with_a_quote() -> None:
+    await quote()
+    await delivered()
+
+
+@pytest.mark.parametrize("options", [(), ("--module", "vault")])
+async def test_a_new_run_that_has_copied_a_result_under_a_removed_key(terminal, monkeypatch, options):
+    monkeypatch.setitem(sys.modules, "vault", vault := ModuleType("vault"))
+    vault.both, vault.new = Keyed(b"new", b"old"), Keyed(b"new")
+    async with EffectLog(terminal.store, codec=Keyed(b"old")) as log:
+        await log.run(quote)
+    async with EffectLog(terminal.store, codec=vault.both) as log, log.worker(tasks=[waits_with_a_quote]):
+        await reached(run := await log.enqueue(waits_with_a_quote), "waiting")
+    for codec, status in [("vault:both", 0), ("vault:new", 1)]:
+        found = await asyncio.to_thread(terminal.inside, "doctor", *options, "--codec", codec)
+        assert (found.code, found.out.count(f"{run.id}: the codec can't read it")) == (status, status)

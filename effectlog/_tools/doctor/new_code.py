@@ -15,7 +15,7 @@ from effectlog._core.decorators.task import call_arguments
 from effectlog._core.effects.replay import as_answered
 from effectlog._core.keys import differing, shown
 from effectlog._core.runs.moved_tasks import may_have_moved
-from effectlog.codec import Codec, declared, decode_to_show, misfit
+from effectlog.codec import Codec, JsonCodec, declared, decode_to_show, misfit
 from effectlog.errors import CodecUnavailable, DecodingError
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import EffectRow, StoredRun
@@ -27,6 +27,7 @@ _OLDEST = 1000
 """The number of each task's runs to compare."""
 _AT_ONCE = 20
 _ALL = 2**31
+_ENCODED = (MarkKind.FACT, MarkKind.SIGNAL, MarkKind.RESULT)
 
 
 @dataclass(slots=True)
@@ -61,17 +62,21 @@ async def compare(store: SqlReads, retired: Collection[str], codec: Codec) -> Co
             }
             if lost := [tie for tie, exists in ties.items() if exists]:
                 found.problems.append(_undeclared(name, lost, [*tasks.values()]))
+    if not found.problems and type(codec) is not JsonCodec:
+        # Undos, facts and other runs' results have no declaration to compare, but they need their keys too.
+        found.problems = await missing_keys(store, codec, failed_too=True)
     return found
 
 
-async def missing_keys(store: SqlReads, codec: Codec) -> list[str]:
+async def missing_keys(store: SqlReads, codec: Codec, *, failed_too: bool = False) -> list[str]:
     """Describe the oldest unfinished runs that the codec can't read. A worker finds out only as they wake."""
     found = Comparison()
 
     def unreadable(run: StoredRun) -> Iterator[str]:
         values = [run.args, *(effect.result for effect in run.effects)]
-        values += [mark.value for mark in run.marks if mark.kind in (MarkKind.FACT, MarkKind.SIGNAL)]
-        for value in () if run.row.state.ended else filter(None, values):
+        values += [mark.value for mark in run.marks if mark.kind in _ENCODED]
+        may_resume = not run.row.state.ended or (failed_too and begun_mark(run.marks) is None)
+        for value in filter(None, values) if may_resume else ():
             try:
                 decode_to_show(codec, value)
             except Exception as error:

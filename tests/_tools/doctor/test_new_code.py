@@ -163,7 +163,7 @@ def test_a_moved_module_gets_its_aliases_and_the_store_stays_as_it_is(tmp_path: 
 
     def problems(*arguments: str) -> list[str]:
         out = terminal("doctor", "--module", *arguments).out
-        assert out.startswith("compared "), out  # No body has printed.
+        assert out.startswith(("! ", "no problem found")), out  # No body has printed.
         # A PostgreSQL database starts with the subscriptions of other tests' tasks.
         return re.findall(r"^! .*(?:task|of) (?:shop|sales)\.(?:sell|greet|tidy|keyed).*", out, re.MULTILINE)
 
