@@ -116,6 +116,8 @@ class Request(Struct):
     """Whether such an effect has a request in doubt."""
     writes: int = 0
     """How many requests that may write were seen, through any client."""
+    posted: bool = False
+    """Whether one of them had a method that HTTP doesn't define as idempotent."""
     to_stripe: list[Any] = []
     """The ``Sent`` of each request of Stripe's SDK. Typed as ``Any`` because a higher layer defines it."""
     unanswered: dict[int, list[str]] = {}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import stat
 import sys
 import threading
 from collections.abc import Iterable, Iterator, Sequence
@@ -35,6 +36,18 @@ def stderr_is_stdout() -> bool:
         return os.path.sameopenfile(sys.stdout.fileno(), sys.stderr.fileno())
     except (OSError, ValueError):  # A stream is closed, or was replaced by an object that is not a file.
         return False
+
+
+def is_piped() -> bool:
+    """Whether another program reads standard output, and so may be writing to the same terminal."""
+    try:
+        return stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode)
+    except (AttributeError, OSError, ValueError):
+        return False
+
+
+def stderr_is_terminal() -> bool:
+    return sys.stderr is not None and sys.stderr.isatty()
 
 
 class _ProgressLine:
@@ -98,6 +111,8 @@ def confirm(warning: str, question: str) -> None:
 
 _GAP = "  "
 _NARROWEST = 11
+_READABLE = 24
+"""Optional columns are left out before another column is cut to less than this."""
 _WIDEST = 60
 """Maximum width to which cells are padded when the output is not a terminal."""
 _ID_END = 8
@@ -147,11 +162,12 @@ def table(columns: Sequence[Column], rows: Iterable[Sequence[Any]], *, indent: s
 def _fit(columns: Sequence[Column], widths: list[int], room: int) -> bool:
     """Narrow the widest flexible column, one character at a time, and return whether the table fits."""
     flexible = [i for i, column in enumerate(columns) if column.flexible]
+    narrowest = _READABLE if any(column.optional for column in columns) else _NARROWEST
     for i in flexible:
         widths[i] = min(widths[i], room)  # Avoids millions of iterations below for a huge value.
     while sum(widths) + len(_GAP) * (len(widths) - 1) > room:
         widest = max(flexible, key=lambda i: widths[i], default=None)
-        if widest is None or widths[widest] <= _NARROWEST:
+        if widest is None or widths[widest] <= narrowest:
             return False
         widths[widest] -= 1
     return True

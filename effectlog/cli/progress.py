@@ -7,7 +7,6 @@ the finished bar on the screen, and leave the cursor hidden if the process is ki
 from __future__ import annotations
 
 import io
-import sys
 import threading
 import time
 import warnings
@@ -16,7 +15,7 @@ from typing import Self, TypeVar
 
 import click
 
-from effectlog.cli.output import progress_hidden, progress_line
+from effectlog.cli.output import is_piped, progress_hidden, progress_line, stderr_is_terminal
 
 T = TypeVar("T")
 
@@ -25,7 +24,7 @@ _INTERVAL = 0.1
 
 
 class Progress:
-    """Shows the current step of the work in a ``with`` block, if standard error is a terminal.
+    """Shows the current step of the work in a ``with`` block, on a terminal and outside a pipeline.
 
     A thread redraws the line, so that the elapsed time moves on even while the work blocks.
     """
@@ -35,7 +34,7 @@ class Progress:
         self._began = time.monotonic()
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._keep_drawing, name="effectlog-progress", daemon=True)
-        self._visible = sys.stderr is not None and sys.stderr.isatty()
+        self._visible = stderr_is_terminal() and not is_piped()
         self._show_warning = warnings.showwarning
 
     def __enter__(self) -> Self:

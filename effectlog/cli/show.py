@@ -282,7 +282,7 @@ _ATTEMPTS = (
     Column("OUTCOME"),
     Column("STARTED"),
     Column("TOOK", right=True),
-    Column("WORKER", flexible=True),
+    Column("WORKER", flexible=True, optional=True),
     Column("ERROR", flexible=True),
 )
 _EFFECTS = (

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sys
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -19,7 +18,17 @@ from effectlog._tools.operator.workers import WorkerFacts
 from effectlog.cli.command import Invocation, command, load
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import module_option, usage_of
-from effectlog.cli.output import Column, Failure, echo, is_terminal, stderr_is_stdout, table, width
+from effectlog.cli.output import (
+    Column,
+    Failure,
+    echo,
+    is_piped,
+    is_terminal,
+    stderr_is_stdout,
+    stderr_is_terminal,
+    table,
+    width,
+)
 from effectlog.codec import JsonCodec
 
 _COMMAND = re.compile(
@@ -79,9 +88,9 @@ def _compare_code(cli: Invocation, modules: tuple[str, ...], retired: tuple[str,
     for module in modules:
         load(module)
     found = cli.read_as_it_is(lambda store: compare(store, retired, cli.codec))
-    lines = [f"compared {counted(found.compared, 'unfinished or failed run')} with the code"]
+    lines = [_problem(problem) for problem in found.problems] or ["no problem found"]
+    lines += [f"compared {counted(found.compared, 'unfinished or failed run')} with the code"]
     lines += [f"left out: {one_line(runs)}" for runs in found.left_out]
-    lines += [_problem(problem) for problem in found.problems] or ["no problem found"]
     cli.report(found, "\n".join(lines))
     _fail_for(cli, found.problems)
 
@@ -90,7 +99,7 @@ def _fail_for(cli: Invocation, problems: list[str]) -> None:
     if problems:
         count = f"{counted(len(problems), 'problem')} found"
         # A scheduled job may capture only standard error, but a person has just read the problems.
-        seen = is_terminal() or sys.stderr.isatty() or (stderr_is_stdout() and not cli.as_json)
+        seen = not cli.as_json and (stderr_is_stdout() or (stderr_is_terminal() and is_piped()))
         raise Failure(count if seen else f"{count}: {'; '.join(problems)}")
 
 

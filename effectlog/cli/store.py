@@ -72,7 +72,8 @@ def backup(cli: Invocation, file: str) -> None:
 _ENDED = tuple(state for state in RunState if state.ended)
 _COUNTED = 10_000
 _FREES_KEYS = (
-    "effectlog: warning: without --keep-keys, a late repeat of a purged run is executed again, and pays again"
+    "effectlog: warning: without --keep-keys, a late repeat of a purged run is executed again, and pays "
+    "again. Keep the keys for longer than a repeat can take, such as --keep-keys 400d"
 )
 
 

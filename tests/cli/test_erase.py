@@ -46,7 +46,7 @@ def test_purge_keeps_keys_or_says_that_it_frees_them(terminal):
     assert (done.out, "warning" in done.err) == ("1 run purged\n", False)
     cancelled(terminal, "c")
     done = terminal.inside("purge", "--older-than", "0s", "--json")
-    assert (done.json, done.err.count("--keep-keys")) == ({"purged": 1}, 1)
+    assert (done.json, done.err.count("without --keep-keys")) == ({"purged": 1}, 1)
     repeat = terminal.inside("enqueue", "shop_app:fails", "[1]", "--key", "a b", "--json").json
     assert (repeat["id"], repeat["state"], repeat["purged"]) == (run_id, "cancelled", True)
     assert "only looks like" in terminal.inside("enqueue", "shop_app:fails", "[1]", "--key", "a\xa0b").err

@@ -118,7 +118,7 @@ async def test_doctor_opens_with_its_verdict_and_advises_a_retry_only_where_it_h
     assert "retry" not in advice
     await fail(terminal, "lost")
     advice = terminal.inside("doctor").out.split("\n\n")[1]
-    assert "For the others, fix the cause, then use 'effectlog retry" in advice
+    assert "For the others, fix the cause, then use 'effectlog retry RUN" in advice
     assert max(map(len, advice.splitlines())) < 130
     assert len(terminal.inside("doctor", "--json").json["problems"]) == 1
 
@@ -131,7 +131,8 @@ async def test_a_person_reads_each_problem_once_with_whole_commands(terminal):
     with closing(Shell(terminal.folder)) as shell:
         shown = shell.enter("effectlog doctor --store orders.db")
         piped = shell.enter("effectlog doctor --store orders.db | cat")
-    for text in (shown, piped):
+        unseen = shell.enter("effectlog doctor --store orders.db >/dev/null")
+    for text in (shown, piped, unseen):
         assert text.count("1 dead letter") == 1
         assert "'effectlog resume --destination 'St. Ann' --store orders.db'" in text
     assert max(map(len, shown.partition("\nruns ")[0].splitlines())) <= 110

@@ -151,12 +151,18 @@ def test_an_erase_counts_each_batch(shop, monkeypatch):
 
 @needs_pty
 def test_progress_stays_out_of_redirected_json_and_fits_a_narrow_terminal(shop, start):
-    screen = start(
-        "-m", "effectlog", "retry", "--state", "failed", "--json", columns=20, stdout=subprocess.PIPE
-    )
+    with (saved := shop.folder / "retried.json").open("wb") as file:
+        screen = start("-m", "effectlog", "retry", "--state", "failed", "--json", columns=20, stdout=file)
     assert screen.at_end() == ""
     assert max(map(len, screen.written.split(b"\r"))) == 19
-    assert re.fullmatch(rb"\{[^\r]*\}\n", screen.process.stdout.read())
+    assert re.fullmatch(rb"\{[^\r]*\}\n", saved.read_bytes())
+
+
+@needs_pty
+def test_the_next_program_of_a_pipeline_has_the_terminal_to_itself(shop, start):
+    screen = start("-m", "effectlog", "retry", "--state", "failed", stdout=subprocess.PIPE)
+    screen.at_end()
+    assert (screen.process.returncode, screen.written) == (0, b"")
 
 
 @needs_pty

@@ -148,6 +148,6 @@ def test_a_long_run_key_keeps_both_ends_and_a_narrow_terminal_drops_the_numbers(
     monkeypatch.setattr(output, "width", lambda: columns)
     lines = keyed.inside("runs").out.splitlines()
     assert max(map(len, lines)) <= columns
-    assert ("ATT" in lines[0]) is (columns >= 80)
+    assert ("ATT" in lines[0]) is (columns > 80)
     assert " order:A-1" in lines[1]
     assert re.search(r" order:?x*…x*:A-17", lines[3])

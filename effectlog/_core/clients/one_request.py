@@ -102,6 +102,7 @@ class Sending:
             here.keyed = True
         if here is not None:
             here.writes += method.upper() not in _READ_ONLY
+            here.posted |= method.upper() in ("POST", "PATCH")
         checked = here is not None and here.sends_once and here.is_own_key(key)
         self._here = here if checked and method.upper() not in _READ_ONLY else None
         self._request = _FirstRequest(method.upper(), url)

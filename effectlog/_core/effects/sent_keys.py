@@ -85,7 +85,7 @@ def check_return(state: CallState, request: Request, *, resent: bool) -> None:
 def _check_adapter(state: CallState, request: Request) -> None:
     """Warn if an effect that is to be resent has written through an adapter that knew no header."""
     spec = state.spec
-    unkeyed = request.writes and not request.keyed and not request.to_stripe
+    unkeyed = request.posted and not request.keyed and not request.to_stripe
     if unkeyed and spec.destination is None and spec.declared_doubt and spec.policy is Policy.RESEND:
         _warn_once(
             state,

@@ -375,7 +375,7 @@ async def why_held(log: RunService, run: StoredRun) -> RunHeld:
     )
     if (error := run.row.error) is not None:  # The error explains why a person must decide.
         cause = "" if error.type.startswith("effectlog.") else f"The cause: {error.type}: "
-        held.add_note(f"{cause}{error.message}")
+        held.add_note(f"{cause}{error.message}".removesuffix(": "))
     return held
 
 

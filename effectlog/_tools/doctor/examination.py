@@ -309,8 +309,8 @@ def _dead_letters(found: Health, since: str, final: int) -> str:
         said.append(f"{final}{among} ended with a permanent error or a rejection")
         said.append("Only a new run, with another key, gets past that, and it repeats completed effects")
     if (over := final + found.dead_undone) < count:
-        fix = "For the others, fix" if over else "Fix"
-        said.append(f"{fix} the cause, then use 'effectlog retry --state failed --since {since}'")
+        fix, which = ("For the others, fix", "RUN") if over else ("Fix", f"--state failed --since {since}")
+        said.append(f"{fix} the cause, then use 'effectlog retry {which}'")
         said.append(f"In a retry, {sent_by_retry(found.dead_in_doubt)}")
     elif found.dead_in_doubt:
         said.append(f"First decide {counted(found.dead_in_doubt, 'effect')} in doubt: see 'effectlog doubts'")

@@ -68,6 +68,7 @@ async def test_a_contract_without_a_key_warns_once_at_the_first_run(
     [
         ("POST", {}, True),
         ("GET", {}, False),
+        ("PUT", {}, False),
         ("POST", {"in_doubt": "hold"}, False),
         ("POST", {"destination": BANK}, False),
         ("POST", {"destination": Destination("chat", on_repeat="ignores")}, False),
