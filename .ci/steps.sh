@@ -65,10 +65,10 @@ from_debian() {
 }
 
 # What the whole suite needs: a connection pooler, network namespaces as three hosts, a browser, strace to
-# count syncs, a broker for Celery and RQ, and systemd to check a unit file.
+# count syncs, a broker for Celery and RQ, systemd to check a unit file, and curl for the manual.
 install_tools() {
     command -v apt-get >/dev/null || return 0
-    from_debian pgbouncer iproute2 util-linux chromium strace redis-server systemd
+    from_debian pgbouncer iproute2 util-linux chromium strace redis-server systemd curl
     # promtool tries the alerts of the deployment page. Its package would start a server, so it is only unpacked.
     command -v promtool >/dev/null || (cd "$work" && apt-get download -qq prometheus && dpkg -x prometheus_*.deb .)
 }
