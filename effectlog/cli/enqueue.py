@@ -43,9 +43,10 @@ def enqueue(cli: Invocation, task: str, arguments: str, key: str | None) -> None
     spec = spec_of(found)
 
     async def make(log: EffectLog) -> None:
-        await check_key(log.run_service, key, [f"task:{name}" for name in (spec.name, *spec.aliases)])
-        await warn_of_codec(log)
         keyed = with_key(found.with_options(idempotency_key=key), args, kwargs)
+        scopes = [f"task:{name}" for name in (spec.name, *spec.aliases)]
+        await check_key(log.run_service, options_of(keyed).idempotency_key, scopes)
+        await warn_of_codec(log)
         try:
             made = await log.enqueue(keyed, *args, **kwargs)
         except IdempotencyConflict:

@@ -48,8 +48,9 @@ def execute(terminal, program: str) -> None:
 
 
 def test_a_crash_is_told_in_the_words_of_the_page_and_json_keeps_its_own(terminal):
-    for _ in range(2):
-        execute(terminal, CRASHES)
+    execute(terminal, CRASHES)
+    assert "in doubt: charge; lost its owner" in terminal.inside("runs").out
+    execute(terminal, CRASHES)
     shown, doubts = terminal.inside("show", "--key", "order").out, terminal.inside("doubts").out
     assert "expired: worker lost" in shown
     assert shown.count("worker lost") == 1

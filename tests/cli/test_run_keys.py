@@ -125,3 +125,12 @@ def test_a_key_filter_that_selects_nothing_says_why(terminal):
     assert f"run {run_id} of shop_app.greet is pending" in terminal.inside("retry", "--key", KEY).err
     done = terminal.inside("cancel", "--key", "order")
     assert (done.code, "no run has the key 'order'" in done.err) == (0, True)
+
+
+def test_a_stray_space_in_an_argument_makes_no_second_run_of_an_order(terminal):
+    module = "from effectlog import durable_task\n@durable_task(key='order:{order}')\ndef pay(order): ..."
+    (terminal.folder / "till.py").write_text(module)
+    first, second = (terminal("enqueue", "till:pay", f'["{order}"]') for order in ("A-42", "A-42 "))
+    assert (first.code, second.code) == (0, 1)
+    assert first.out.strip() in second.err
+    assert len(terminal.inside("runs", "--json").json) == 1

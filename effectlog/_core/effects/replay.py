@@ -62,9 +62,9 @@ def _check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
     if effect.name != call.spec.name and not is_same_function(effect.name, call.spec.name):
         raise EffectConflict(
             f"effect key {call.key!r} of run {effect.run_id} belongs to {effect.name}, and was now used by "
-            f"{call.spec.name}, which was not called. Give {call.spec.name} a key of its own and leave the other's "
-            f"as it is: this run would send {effect.name} again under a new one, unless the call finds its "
-            "record by its arguments. After a rename give the old name as name=",
+            f"{call.spec.name}, which was not called. If you renamed or moved the function, keep its key and "
+            f"declare name={effect.name!r}, because a new key would send it again. If they are two effects, "
+            f"give {call.spec.name} a key of its own and leave the other's as it is",
             run_id=effect.run_id,
             effect_key=call.key,
             parameters=[],

@@ -104,7 +104,8 @@ class Notes:
         owner_gone = run.row.id in self.gone
         if in_doubt := _keys_in_doubt(run, owner_gone=owner_gone):
             at_work = run.row.state is RunState.RUNNING and not owner_gone
-            return f"in doubt: {self.at_work(run, in_doubt) if at_work else ', '.join(in_doubt)}"
+            lost = "; lost its owner" if run.row.state is RunState.RUNNING and owner_gone else ""
+            return f"in doubt: {self.at_work(run, in_doubt) if at_work else ', '.join(in_doubt)}{lost}"
         if run.row.state is RunState.RUNNING:
             return "lost its owner; waits for a worker" if owner_gone else _running(run)
         summary = run_summary(run)

@@ -326,7 +326,7 @@ def untrue(fleet: Fleet, found: Said) -> list[str]:
     wrong += [f"{worker.name} has left" for worker in found.doctor.workers if worker.pid in drained]
     for note in found.notes.values():
         worker = note.partition(" on ")[2].partition(", in ")[0]
-        if note != "in doubt: hold" and worker not in names:
+        if note.removesuffix("; lost its owner") != "in doubt: hold" and worker not in names:
             wrong.append(f"a run is said to run {note}")
     return wrong
 

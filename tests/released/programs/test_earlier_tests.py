@@ -103,6 +103,7 @@ REWORDED = {
     "itself and its arguments apart": "itself, followed by its arguments",
     "kept locked by somebody else": "locked by another session",
     "kept, and not asked for yet": "stored, but not awaited yet",
+    'note != "in doubt: hold"': 'note.removesuffix("; lost its owner") != "in doubt: hold"',
     "nobody is asked anything": "no open questions",
     r'effects are not sent again\n" in found': r'effects are not sent again.\n" in found',
     "nothing of that is in doubt, but": "no doubts match; other doubts:",
