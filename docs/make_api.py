@@ -55,7 +55,7 @@ SECTIONS = {
         "effectlog.blocking": "sleep sleep_until *",
         "effectlog": "BlockingSignal",
     },
-    "destinations: `effectlog.destinations`": {
+    "destinations: Doubts and `effectlog.destinations`": {
         "effectlog": "Applied NotApplied Unknown Destination Rate",
         "effectlog.destinations": "by_name by_code Verdict read_answer Answer ByCode *",
     },

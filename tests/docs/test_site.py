@@ -87,6 +87,11 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(tmp_path: Pat
         await page.wait_for_load_state()  # `expect` waits only five seconds.
         await expect(page.locator("h1")).to_contain_text("Tasks and effects")
 
+        await page.goto(f"{site}docs/approvals.html")
+        await page.locator(".highlight-console .copybtn").first.click()
+        copied = await page.evaluate("navigator.clipboard.readText()")
+        assert [line.split()[0] for line in copied.splitlines() if line] == ["python", "effectlog", "python"]
+
         await page.goto(f"{site}docs/examples.html")
         await page.get_by_role("link", name="web_shop.py").first.click()
         await page.wait_for_load_state()

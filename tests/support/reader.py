@@ -26,7 +26,7 @@ VARYING = (
 """Ids, ages, times and ports."""
 
 _RETURNED = "[returned]"
-_STEP = re.compile(r"^\$ (.*<<'EOF'\n(?s:.*?)^EOF|(?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
+_STEP = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
 _PORT = r"\b80[0-2]\d\b"
 
 
@@ -74,7 +74,7 @@ class Shell:
         self.transcript = ""
 
     def enter(self, commands: str, complete: Callable[[str], bool] = lambda _: True) -> str:
-        """The output, once the commands have returned and it is complete or has stopped growing."""
+        """The output, once the commands have returned and it is complete, or else after a minute."""
         assert self._bash.stdin is not None
         self._bash.stdin.write(f"{{ {commands}\n}} <&2; printf '{_RETURNED}'\n".encode())
         written, output, until = b"", "", time.monotonic() + 2 * SOON
