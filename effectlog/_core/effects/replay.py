@@ -63,8 +63,8 @@ def _check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
         raise EffectConflict(
             f"effect key {call.key!r} of run {effect.run_id} belongs to {effect.name}, and was now used by "
             f"{call.spec.name}, which was not called. If you renamed or moved the function, keep its key and "
-            f"declare name={effect.name!r}, because a new key would send it again. If they are two effects, "
-            f"give {call.spec.name} a key of its own and leave the other's as it is",
+            f"declare name={effect.name!r}. If they are two effects, give {call.spec.name} a key of its own and "
+            f"leave the other's as it is: this run would send {effect.name} again under a new one",
             run_id=effect.run_id,
             effect_key=call.key,
             parameters=[],

@@ -83,7 +83,8 @@ def test_other_arguments_are_another_operation(
 
 @pytest.mark.parametrize("state", [STARTED, COMPLETED, FAILED])
 def test_another_effect_function_is_another_operation(state: EffectState) -> None:
-    with pytest.raises(EffectConflict, match="leave the other's as it is: this run would send a refund"):
+    advice = "declare name='a refund'.*leave the other's as it is: this run would send a refund"
+    with pytest.raises(EffectConflict, match=advice):
         next_step(row(state, name="a refund"), call({"order": "o", "cents": "c"}))
 
 
