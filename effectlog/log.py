@@ -364,7 +364,10 @@ class EffectLog:
             return cast("R", await self._once_inside("log.run(...)", task, args, kwargs, is_async=True))
         executor = RunningAttempts(self._runtime, await self._own())
         self._inline.add(executor)
-        return cast("R", await RunHere(self._runtime, self._enqueuer, executor, task).result(args, kwargs))
+        result = await RunHere(self._runtime, self._enqueuer, executor, task).result(args, kwargs)
+        if not executor.attempts:  # Or ``close`` would wait for it, and could be cancelled meanwhile.
+            self._inline.discard(executor)
+        return cast("R", result)
 
     def _once(
         self, what: str, task: Task[..., Any, Any], args: tuple[Any, ...], kwargs: dict[str, Any]

@@ -201,6 +201,7 @@ async def test_large_records_are_whole_or_absent_however_often_their_writer_is_c
 async def test_a_log_is_closed_though_its_caller_is_cancelled(tmp_path: Path, at: int) -> None:
     before = set(threading.enumerate())
     log = await EffectLog(tmp_path / "runs.db", check_store=False).open()
+    log._inline = set()  # Not weak, as when another thread still refers to the finished call.
     assert await log.run(note, "x") == "x"
     engines = [thread for thread in set(threading.enumerate()) - before if thread.name == ENGINE_THREAD]
     closing = asyncio.create_task(log.close())
