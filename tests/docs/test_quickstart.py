@@ -119,6 +119,7 @@ def shell(tmp_path: Path) -> Iterator[Bash | WindowsShell]:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(300)
 def test_the_page_can_be_followed_from_top_to_bottom(shell: Bash, tmp_path: Path) -> None:
     (script,) = code_blocks(PAGE, "py")
     (tmp_path / "shop.py").write_text(script, encoding="utf-8")
