@@ -411,16 +411,16 @@ class Engine:
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         """Return the engine's loop, which can't stop while the caller holds the queue lock."""
-        if self._queue.closing or self._loop is None:
+        if self._queue.closing or (loop := self._loop) is None:
             raise self.closed_error()
-        return self._loop
+        return loop
 
     def _signal_soon(self) -> None:
         """Wake the engine's loop to check for work. The caller must hold the queue lock."""
-        if not self._signalled and self._loop is not None:
+        if not self._signalled and (loop := self._loop) is not None:  # An ending thread clears the field.
             self._signalled = True
             with contextlib.suppress(RuntimeError):  # The loop has closed meanwhile.
-                self._loop.call_soon_threadsafe(self._wake.set)
+                loop.call_soon_threadsafe(self._wake.set)
 
     # --- committing ----------------------------------------------------------------------------
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from support.failing_store import FailingStore
 
-from effectlog import EffectLog, StoreClosed, durable_task, effect
+from effectlog import EffectLog, StoreClosed, StoreRefused, durable_task, effect
 from effectlog._core.engine.engine import ENGINE_THREAD, Engine
 
 
@@ -213,3 +213,23 @@ async def test_a_log_is_closed_though_its_caller_is_cancelled(tmp_path: Path, at
     for thread in engines:
         await asyncio.to_thread(thread.join, 20)
         assert not thread.is_alive()
+
+
+async def test_a_refused_store_keeps_its_error_if_the_engines_thread_ends_during_the_close(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without the GIL, that thread can drop its loop between two reads of the closing thread."""
+    (tmp_path / "notes.txt").write_text("notes")
+    log = EffectLog(tmp_path / "notes.txt")
+    engine, signal_soon = type(log._engine), type(log._engine)._signal_soon
+    (ended := asyncio.new_event_loop()).close()
+    loops = [ended]
+
+    class Ending:
+        _signalled, _wake = False, asyncio.Event()
+        _loop = property(lambda _: loops.pop() if loops else None)
+
+    monkeypatch.setattr(engine, "_signal_soon", lambda self: (signal_soon(self), signal_soon(Ending())))
+    with pytest.raises(StoreRefused, match="not an SQLite database"):
+        await log.open()
+    assert not loops
