@@ -102,7 +102,7 @@ class Failure(click.ClickException):
 def confirm(warning: str, question: str) -> None:
     """Print the warning. In a terminal, ask for confirmation and raise click.Abort if the user declines."""
     echo(f"effectlog: {one_line(warning)}", err=True)
-    if sys.stdin.isatty() and sys.stderr.isatty():
+    if sys.stdin.isatty() and stderr_is_terminal():
         with progress_hidden():
             click.confirm(question, abort=True, err=True)
 

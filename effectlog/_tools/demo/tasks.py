@@ -11,8 +11,9 @@ from effectlog import Applied, NotApplied, current_attempt, durable_task, effect
 from effectlog._tools.demo import report
 
 
+@durable_task
 @effect(key="charge:{order}", in_doubt="resend")
-def charge(destination: str, order: str, cents: int) -> str:
+def sell(destination: str, order: str, cents: int) -> str:
     """Charge without an idempotency key, so the destination treats a resend as a second order."""
     return _post(destination, order, cents, key=None)
 
@@ -29,34 +30,21 @@ def find_charge(destination: str, order: str, _cents: int) -> Applied | NotAppli
     return Applied(found) if found else NotApplied()
 
 
+@durable_task
 @effect(key="charge:{order}", in_doubt=find_charge)
-def charge_or_look_up(destination: str, order: str, cents: int) -> str:
-    return _post(destination, order, cents, key=None)
-
-
-@effect(key="charge:{order}", in_doubt="hold")
-def charge_or_hold(destination: str, order: str, cents: int) -> str:
+def sell_or_look_up(destination: str, order: str, cents: int) -> str:
     return _post(destination, order, cents, key=None)
 
 
 @durable_task
-def sell(destination: str, order: str, cents: int) -> str:
-    return charge(destination, order, cents)
+@effect(key="charge:{order}", in_doubt="hold")
+def sell_or_hold(destination: str, order: str, cents: int) -> str:
+    return _post(destination, order, cents, key=None)
 
 
 @durable_task
 def sell_with_key(destination: str, order: str, cents: int) -> str:
     return charge_with_key(destination, order, cents)
-
-
-@durable_task
-def sell_or_look_up(destination: str, order: str, cents: int) -> str:
-    return charge_or_look_up(destination, order, cents)
-
-
-@durable_task
-def sell_or_hold(destination: str, order: str, cents: int) -> str:
-    return charge_or_hold(destination, order, cents)
 
 
 @durable_task
