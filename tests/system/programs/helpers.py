@@ -1,0 +1,80 @@
+"""What a printed program imports: code that a user would write beside the tasks."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+from system.programs.world import Declined, OwnError, World
+
+from effectlog import Applied, Destination, NotApplied, current_attempt, operation_id
+
+__all__ = [
+    "BANK",
+    "Declined",
+    "OwnError",
+    "gathered",
+    "in_task_group",
+    "in_threads",
+    "look_up",
+    "race",
+    "try_twice",
+    "try_twice_async",
+]
+
+SETTLE = 0.01
+"""Seconds. The destination shows a request at once."""
+BANK = Destination("bank", on_repeat="ignores", settle=SETTLE)
+
+
+def truth_about(world: World, operation: str) -> Applied | NotApplied:
+    found = world.search(operation)
+    return Applied(found) if found else NotApplied()
+
+
+def look_up(world: World):
+    return lambda: truth_about(world, operation_id())
+
+
+def try_twice(send):
+    with suppress(ConnectionRefusedError):
+        return send()
+    return send()
+
+
+async def try_twice_async(send):
+    with suppress(ConnectionRefusedError):
+        return await send()
+    return await send()
+
+
+async def gathered(left, right):
+    first, second = await asyncio.gather(left(), right())
+    return first + second
+
+
+async def in_task_group(left, right):
+    async with asyncio.TaskGroup() as group:
+        first, second = group.create_task(left()), group.create_task(right())
+    return first.result() + second.result()
+
+
+def in_threads(left, right):
+    with ThreadPoolExecutor() as pool:
+        first, second = (pool.submit(current_attempt().bind(branch)) for branch in (left, right))
+    return first.result() + second.result()
+
+
+async def race(left, right, *, cancels: bool) -> str:
+    """Return which call ends first, or raise its error."""
+    runners = {"left": asyncio.ensure_future(left), "right": asyncio.ensure_future(right)}
+    try:
+        await asyncio.wait(runners.values(), return_when=asyncio.FIRST_COMPLETED)
+        winner = "left" if runners["left"].done() else "right"
+        runners[winner].result()
+        return winner
+    finally:
+        if cancels:
+            for runner in runners.values():
+                runner.cancel()

@@ -1,0 +1,180 @@
+"""Prints a program as the Python module that is executed. A task returns the operations that it saw succeed."""
+
+from __future__ import annotations
+
+from system.programs.tree import (
+    Block,
+    Enqueue,
+    Finally,
+    Gather,
+    Loop,
+    Node,
+    Own,
+    Program,
+    Race,
+    Send,
+    Signal,
+    Task,
+    Timeout,
+    Try,
+    find,
+)
+
+IMPORTS = """\
+from effectlog import Retry, current_log, durable_task, effect, fact, operation_id, signal
+from system.programs.helpers import *
+# The driver supplies `world`."""
+ON_ERROR = {
+    "retry": "retry=Retry(max_attempts={attempts}, delay=0)",
+    "caller": "retry='caller'",
+    "undo": "retry=Retry(max_attempts=2, delay=0), on_failure='undo'",
+}
+POLICIES = {
+    "resend": "in_doubt='resend'",
+    "hold": "in_doubt='hold'",
+    "look up": "in_doubt=look_up(world)",
+    "look up with a contract": "in_doubt=look_up(world), destination=BANK",
+}
+REFUSALS = {
+    "not_applied": "not_applied=ConnectionRefusedError, final=Declined",
+    "final": "final=(ConnectionRefusedError, Declined)",
+    "undeclared": "final=Declined",
+}
+AFTER_HANDLER = {"go on": [], "raise": ["raise"], "raise own": ["raise OwnError('gave up')"]}
+AFTER_LOOP = {
+    "raise group": "raise ExceptionGroup('unsent', {errors})",
+    "raise first": "raise {errors}[0]",
+    "raise own": "raise OwnError('some failed')",
+}
+GATHERS = {"gather": "gathered", "task group": "in_task_group", "threads": "in_threads"}
+
+
+def as_python(program: Program, *, holds: bool) -> str:
+    return Printer(program, holds).module()
+
+
+def indented(lines: list[str]) -> list[str]:
+    return [f"    {line}" for line in lines or ["pass"]]
+
+
+def is_stacked(task: Task) -> bool:
+    return task.how == "stacked" and [type(node) for node in task.body] == [Send]
+
+
+class Printer:
+    def __init__(self, program: Program, holds: bool) -> None:
+        self.program = program
+        self.holds = holds
+        self.define = "async def" if program.is_async else "def"
+        self.wait = "await " if program.is_async else ""
+        self.suffix = "_async" if program.is_async else ""
+
+    def module(self) -> str:
+        tasks = list(find(self.program, Task))
+        stacked = {task.body[0] for task in tasks if is_stacked(task)}
+        declarations = [
+            *(self.effect(send, send.name) for send in find(self.program, Send) if send not in stacked),
+            *map(self.signal, find(self.program, Signal)),
+            *map(self.task, tasks),
+        ]
+        return "\n\n".join([IMPORTS, *map("\n".join, declarations)]) + "\n"
+
+    def effect(self, send: Send, function: str) -> list[str]:
+        options = [f"key={send.name!r}", POLICIES[send.policy], REFUSALS[send.refusal]]
+        if send.retry == "effect":
+            options.append("retry=Retry(max_attempts=2, delay=0)")
+        if send.approval:
+            options.append("approval='Send it?'")
+        if send.undo:
+            options.append(f"undo={send.undo.name}")
+        if send.alert:
+            options.append("after_doubt=True")
+        return [
+            f"@effect({', '.join(options)})",
+            f"{self.define} {function}():",
+            f"    return {self.wait}world.request{self.suffix}({send.name!r}, operation_id())",
+        ]
+
+    def signal(self, signal: Signal) -> list[str]:
+        return [f"@signal(key={signal.name!r})", f"{self.define} {signal.name}() -> str: ..."]
+
+    def task(self, task: Task) -> list[str]:
+        options = [] if task.how == "once" else [f"key={task.name!r}"]
+        # The operator retries only the main run, so the others must outlast their faults.
+        options.append(ON_ERROR[task.on_error].format(attempts=3 if task is self.program.main else 8))
+        if self.holds:
+            options.append("on_divergence='hold'")
+        if is_stacked(task):
+            function = self.effect(task.body[0], task.name)
+        else:
+            function = self.function(task.name, [f"world.begin({task.name!r})", *self.block(task.body)])
+        return [f"@durable_task({', '.join(options)})", *function]
+
+    def function(self, name: str, body: list[str]) -> list[str]:
+        return [f"{self.define} {name}():", *indented(["done = []", *body, "return done"])]
+
+    def call(self, node: Send | Task) -> str:
+        match node:
+            case Send(retry="loop"):
+                return f"try_twice{self.suffix}({node.name})"
+            case Task(how="once"):
+                return f"{node.name}.once({node.name!r})"
+        return f"{node.name}()"
+
+    def block(self, block: Block) -> list[str]:
+        return [line for node in block for line in self.statement(node)]
+
+    def clause(self, head: str, block: Block, *more: str) -> list[str]:
+        return [head, *indented([*self.block(block), *more])]
+
+    def statement(self, node: Node) -> list[str]:
+        match node:
+            case Send() | Task():
+                return [f"done += {self.wait}{self.call(node)}"]
+            case Own(name):
+                return [f"world.own_code({name!r})"]
+            case Signal(name):
+                return [f"done.append({self.wait}{name}())"]
+            case Enqueue(task):
+                log = "await current_log()" if self.program.is_async else "current_log().sync"
+                return [f"if ({log}.enqueue({task.name})).created:", f"    world.enqueued({task.name!r})"]
+            case Try(body, catches, handler, then):
+                handling = self.clause(f"except {catches}:", handler, *AFTER_HANDLER[then])
+                return self.clause("try:", body) + handling
+            case Finally(body, clean_up):
+                return self.clause("try:", body) + self.clause("finally:", clean_up)
+            case Timeout(name, body):
+                return self.clause(f"async with world.timeout({name!r}):", body)
+            case Gather(name, left, right, how):
+                return [
+                    *self.function(f"{name}_left", self.block(left)),
+                    *self.function(f"{name}_right", self.block(right)),
+                    f"done += {self.wait}{GATHERS[how]}({name}_left, {name}_right)",
+                ]
+            case Loop():
+                return self.loop(node)
+            case Race():
+                return self.race(node)
+        raise NotImplementedError(node)
+
+    def loop(self, loop: Loop) -> list[str]:
+        items = ", ".join(f"lambda: {self.call(item)}" for item in loop.items)
+        lines = [
+            f"{loop.name} = []",
+            f"for item in [{items}]:",
+            "    try:",
+            f"        done += {self.wait}item()",
+            f"    except {loop.catches} as error:",
+            f"        {loop.name}.append(error)",
+        ]
+        if loop.then != "go on":
+            lines += [f"if {loop.name}:", f"    {AFTER_LOOP[loop.then].format(errors=loop.name)}"]
+        return lines
+
+    def race(self, race: Race) -> list[str]:
+        lines = [
+            f"winner = await race({self.call(race.left)}, {self.call(race.right)}, cancels={race.cancels})"
+        ]
+        if race.fact:
+            lines.append(f"winner = fact({race.name!r}, lambda: winner)")
+        return lines + self.clause("if winner == 'left':", race.if_left) + self.clause("else:", race.if_right)

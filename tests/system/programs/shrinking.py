@@ -1,0 +1,44 @@
+"""Proposes smaller programs. The command line keeps one for as long as its verdict stays the same."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import MISSING, fields, replace
+
+from system.programs.tree import Gather, Node, Program, Race, Timeout, find
+
+
+def smaller_programs(program: Program) -> list[Program]:
+    """Return the programs that one change makes of this one, the smallest first."""
+    candidates = filter(is_valid, dict.fromkeys(simpler(program)))
+    return sorted(candidates, key=lambda candidate: len(repr(candidate)))
+
+
+def simpler(node: Node) -> Iterator[Node]:
+    for field in fields(node):
+        value = getattr(node, field.name)
+        values = [] if field.default in (MISSING, value) else [field.default]
+        if isinstance(value, Node):
+            values += simpler(value)
+        elif isinstance(value, tuple):
+            values += simpler_sequences(value)
+        yield from (replace(node, **{field.name: other}) for other in values)
+
+
+def simpler_sequences(parts: tuple) -> Iterator[tuple]:
+    """Drop a part, replace it by one of its own blocks, or simplify it."""
+    for at, part in enumerate(parts):
+        replacements = [()]
+        if isinstance(part, Node):
+            replacements += filter(is_block, vars(part).values())
+            replacements += [(other,) for other in simpler(part)]
+        yield from (parts[:at] + replacement + parts[at + 1 :] for replacement in replacements)
+
+
+def is_block(value: object) -> bool:
+    return isinstance(value, tuple) and all(isinstance(part, Node) for part in value)
+
+
+def is_valid(program: Program) -> bool:
+    gathers = any(node.how != "threads" for node in find(program, Gather))
+    return program.is_async or not (gathers or any(find(program, Race | Timeout)))
