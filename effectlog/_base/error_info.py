@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import traceback
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -26,12 +27,15 @@ TRACEBACK_LIMIT = 16_384
 _ORIGINAL = "The effect had failed with:"
 TASK_HEADING = "The task had failed with:"
 """``is_final`` looks for these two headings in stored tracebacks, so they must never change."""
+_HANDLED = "An earlier effect had failed with:"
+"""Replaces ``_ORIGINAL`` where a traceback only quotes a final error that the task has handled."""
 _HEADINGS = (
     "Traceback (most recent call last):",
     "The above exception was the direct cause of the following exception:",
     "During handling of the above exception, another exception occurred:",
     TASK_HEADING,
     _ORIGINAL,
+    _HANDLED,
 )
 """The headings that may start an unindented line in a traceback."""
 _INDENT = "    "
@@ -45,9 +49,18 @@ def describe(error: BaseException) -> ErrorInfo:
     except Exception:
         lines = ""
     error = as_run_failed(error)  # Its text names the run that has to be retried first.
+    if not _ends_for_good(error):
+        lines = lines.replace(_ORIGINAL, _HANDLED)
     return ErrorInfo(
         type_name(type(error)), storable(text_of(error)[:MESSAGE_LIMIT]), storable(lines[-TRACEBACK_LIMIT:])
     )
+
+
+def _ends_for_good(error: BaseException) -> bool:
+    if isinstance(error, RunFailed):
+        stored = (vars(error).get(name) or "" for name in ("type_name", "message", "traceback"))
+        return is_final(ErrorInfo(*map(str, stored)))
+    return isinstance(error, EffectFailed)
 
 
 def text_of(error: BaseException) -> str:
@@ -154,8 +167,13 @@ def is_final(error: ErrorInfo | None) -> bool:
     """Whether a run ended with an effect's ``final=`` error, which a retry would only replay."""
     if error is None or error.type == type_name(EffectFailed):  # A retry makes an undo skip such an effect.
         return False
-    before, found, _ = error.traceback.partition(f"\n{_ORIGINAL}\n")
-    return bool(found) and (error.type == type_name(RunFailed) or TASK_HEADING not in before)
+    *before, _ = error.traceback.split(f"\n{_ORIGINAL}\n")
+    if error.type != type_name(RunFailed):
+        return bool(before) and TASK_HEADING not in before[0]
+    # Earlier builds kept the heading of a handled error, so it must follow the class that the message names.
+    names = (name for name in re.findall(r"failed with \S*?(\w+): ", error.message) if name != "RunFailed")
+    cause = next(names, "")
+    return any(TASK_HEADING not in text or cause in text.rpartition(TASK_HEADING)[2] for text in before)
 
 
 def declared_failure(
