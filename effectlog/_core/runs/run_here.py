@@ -83,7 +83,7 @@ class RunHere:
         self._waited = False
         """Whether this call has seen a run that had not ended."""
         self._end: RunEnd | None = None
-        """The run's end, if one of this call's own commits returned it."""
+        """The run's end, if this call has already got it from a commit or a read."""
 
     async def result(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Execute the run, unless another worker claims it. Return or raise what ``Run.result`` does.
@@ -126,7 +126,7 @@ class RunHere:
         return run
 
     async def _see_through(self, run: Run[Any], claimed: StoredRun | None, sent: float) -> RunEnd | None:
-        """Wait until the run has ended or is held. Return its end, if this call's first attempt made it."""
+        """Wait until the run has ended. Return its end, or None for an unread success. Raises RunHeld."""
         end = restart = None
         if claimed is None and (restart := await restart_of(self._service, run, self._spec)):
             (moved,), claimed, sent = await self._claim(_Next(run.id, self._spec), restart)
@@ -135,7 +135,8 @@ class RunHere:
             end = await self._execute(claimed, self._spec, sent)
         elif run.created or restart or await self._deadline.resume(self._service, run, self._spec):
             self._deadline.begin()
-        state = await self._finish(_Next(run.id, self._spec)) if end is None else end.state
+        end = end or await self._reach_end(run.id)
+        state = RunState.SUCCEEDED if end is None else end.state
         replayed = state is RunState.FAILED and not (claimed or restart or run.created or self._waited)
         may_be_undone = state in (RunState.FAILED, RunState.CANCELLED) and (self._spec.undoes or undos)
         if (may_be_undone or replayed) and (undo := await undo_of(self._service, run.id)) is not None:
@@ -146,17 +147,24 @@ class RunHere:
             note_replay(run, self._spec, acted_on=any(map(handles_failure, newest)))
         await self._deadline.conclude(self._service, run, self._spec, state)
         if self._spec.by_caller and state is RunState.FAILED:
-            await self._raise_failure(run, state)
-            return None  # Another caller has restarted the run.
+            return await self._reach_end(run.id)  # Another caller may have restarted the run.
         return end
 
-    async def _raise_failure(self, run: Run[Any], state: RunState) -> None:
-        """Raise a failure now: ``result()`` would hang if another caller restarted the run, and died."""
-        while state is RunState.FAILED:
-            end = (await self._engine.read(self._engine.store.ends([run.id]))).get(run.id)
-            if end is not None and end.state is RunState.FAILED:
-                results_of([run], [end])
-            state = await self._finish(_Next(run.id, self._spec))
+    async def _reach_end(self, run_id: str) -> RunEnd | None:
+        """Execute the run until it has ended. Return its end, or None for a success. Raises RunHeld.
+
+        Only a success may be left to ``Run.result``. From any other state, a late result, an operator or
+        another caller can resume the run, and ``Run.result`` would then wait for a worker.
+        """
+        while (state := await self._finish(_Next(run_id, self._spec))) is not RunState.SUCCEEDED:
+            if state is RunState.HELD:
+                if (stored := await self._service.stored(run_id)).row.state is RunState.HELD:
+                    raise await why_held(self._service, stored)
+                continue
+            ends = await self._engine.read(self._engine.outage.tracked(self._engine.store.ends, [run_id]))
+            if (end := ends.get(run_id)) is not None and end.state.ended:
+                return end
+        return None
 
     async def _finish(self, run: _Next) -> RunState:
         """Execute attempts until the run has ended or is held, and return that state."""
