@@ -19,7 +19,7 @@ from effectlog._core.clients.read_errors import slow_down_delay_of
 from effectlog._core.decorators.registry import rank_of, registered
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.parking import LONGEST_BESIDE, PARK_AFTER, blocked, park
-from effectlog._core.effects.sync_or_async import Commit, Sleep
+from effectlog._core.effects.sync_or_async import ShieldedCommit, Sleep
 from effectlog._core.effects.waits import store_now
 from effectlog.store import commands as c
 from effectlog.store.rules.rate_limits import AGAIN
@@ -48,7 +48,11 @@ def limit_of(state: CallState, contract: Destination) -> c.Limit:
     return c.Limit(name, rate.interval, rate.burst, _SINCE, state.lane, rank)
 
 
-async def wait_for_slot(state: CallState, turn: c.Turn) -> None:
+class _ShieldedSleep(Sleep):
+    shielded = True
+
+
+async def wait_for_slot(state: CallState, turn: c.Turn, sleep: type[Sleep] = Sleep) -> None:
     """Wait until the call may check the rate limit again."""
     attempt, contract = state.attempt, state.spec.destination
     assert contract is not None  # noqa: S101 - only a contract has a rate limit
@@ -73,7 +77,7 @@ async def wait_for_slot(state: CallState, turn: c.Turn) -> None:
                 wait = c.Wait(MarkKind.RATE, name, delay=delay, lane=turn.lane, stopped=turn.stopped)
                 _warn_of_order(attempt, contract, turn)
                 park(attempt, wait, parking)
-            await Sleep(attempt, min(end - now, _CHECK_OTHERS if turn.stopped else PARK_AFTER))
+            await sleep(attempt, min(end - now, _CHECK_OTHERS if turn.stopped else PARK_AFTER))
             if turn.stopped and attempt.calls.under_way <= idle:
                 attempt.resting.count_pause(now)
             attempt.check_open()
@@ -132,12 +136,16 @@ def _must_recheck(attempt: Attempt, name: str) -> bool:
 
 
 async def count_look_up(state: CallState) -> bool:
-    """Count a look-up against the rate limit. Return False after a wait: the caller must then start over."""
+    """Count a look-up against the rate limit. Return False after a wait: the caller must then start over.
+
+    A cancellation waits for the look-up. Otherwise a race's loser, which every replay cancels at once, would
+    never get its slot. During a pause, which may last for hours, it ends the attempt instead.
+    """
     if state.spec.destination is None:
         return True
-    outcome = await Commit(state.attempt, c.CountLookUp(limit_of(state, state.spec.destination)))
+    outcome = await ShieldedCommit(state.attempt, c.CountLookUp(limit_of(state, state.spec.destination)))
     if isinstance(outcome, c.Refused) and outcome.turn is not None:
-        await wait_for_slot(state, outcome.turn)
+        await wait_for_slot(state, outcome.turn, Sleep if outcome.turn.stopped else _ShieldedSleep)
         return False
     state.lane, state.parking, state.probes = None, None, isinstance(outcome, c.Probing)
     return True
