@@ -415,6 +415,8 @@ class QuestionRecord:
     by: str | None
     reason: str | None
     answered_at: datetime | None
+    missed: str | None = None
+    """If ``on_divergence="hold"`` asks, the steps of an earlier attempt that the request would overtake."""
 
 
 @shown_in("effectlog")

@@ -138,6 +138,8 @@ class Question(Struct, frozen=True):
     within: float | None = None
     attempt: int = 0
     until: float | None = None
+    missed: str | None = None
+    """The steps of an earlier attempt that the request would overtake, if it takes another way."""
 
 
 class Verdict(Struct, frozen=True):

@@ -6,7 +6,6 @@ from collections.abc import Callable
 
 from effectlog._base.model import EffectState, RunState
 from effectlog._core.decorators.spec import TaskSpec
-from effectlog._core.features.children.tree import handles_failure
 from effectlog._core.features.once.marks import joined_runs
 from effectlog._core.runs.run import Run, is_caused_by, results_of
 from effectlog._core.runs.service import RunService
@@ -14,7 +13,7 @@ from effectlog.errors import RunFailed
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import RunEnd, StoredRun
-from effectlog.store.rules.undo import begun_mark
+from effectlog.store.rules.undo import begun_mark, handles_failure
 
 
 class RequestRuns:

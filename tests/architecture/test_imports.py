@@ -77,6 +77,7 @@ STRANGERS = (
 )
 """Rooms of one floor that never know each other."""
 PURE = (
+    "effectlog._core.effects.divergence_rule",
     "effectlog._core.effects.doubt_policy",
     "effectlog._core.effects.fail_over_rule",
     "effectlog.store.rules",

@@ -38,7 +38,7 @@ STALLED_AFTER = 5.0
 remaining work either calls no effects or needs a lock or pool slot that a waiting call holds."""
 LONGEST_REQUEST = 60.0
 """Replaces ``STALLED_AFTER`` while an effect is running, since the effect may also be blocked on a lock."""
-_POOL_DELAY = 0.05
+POOL_DELAY = 0.05
 """Seconds to allow for a pool to start its next queued call."""
 
 
@@ -91,9 +91,9 @@ def others_progressing(attempt: Attempt) -> bool:
     if attempt.calls.under_way > len(callers):
         return not is_stuck(attempt)
     idle = _idle_for(attempt)
-    if idle < _POOL_DELAY and not attempt.body.is_caller:
+    if idle < POOL_DELAY and not attempt.body.is_caller:
         return True
-    return idle < STALLED_AFTER and _others_at_work(attempt, callers)
+    return idle < STALLED_AFTER and others_at_work(attempt, callers)
 
 
 def is_stuck(attempt: Attempt) -> bool:
@@ -106,7 +106,7 @@ def _idle_for(attempt: Attempt) -> float:
     return (time.monotonic() - attempt.calls.moved_at) / attempt.runtime.patience
 
 
-def _others_at_work(attempt: Attempt, callers: list[asyncio.Task[Any] | None]) -> bool:
+def others_at_work(attempt: Attempt, callers: list[asyncio.Task[Any] | None]) -> bool:
     if attempt.body.bound_calls > callers.count(None):
         return True
     known = attempt.resting.at_work()

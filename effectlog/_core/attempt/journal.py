@@ -50,6 +50,8 @@ class Journal(dict[str, EffectRow]):
         self._lock, self._began = lock, began
         self.earlier: EarlierRecords | None = None
         """Finds the records of changed keys. None if no earlier attempt has recorded an effect."""
+        self.earlier_steps: Any = None
+        """The ``EarlierSteps`` of ``effects/earlier_steps.py``. None in a first attempt."""
         self.unstored: dict[str, Any] = {}
         """The results that this attempt got but could not store, by effect key."""
         self.stand_ins: dict[str, StandIn] = {}
@@ -122,4 +124,4 @@ class Journal(dict[str, EffectRow]):
 
     def free(self) -> None:
         """Drop the body's values, and the parts that refer back to the attempt."""
-        self.earlier, self.unstored, self.stand_ins = None, {}, {}
+        self.earlier, self.earlier_steps, self.unstored, self.stand_ins = None, None, {}, {}

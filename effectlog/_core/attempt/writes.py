@@ -81,12 +81,15 @@ def _is_evidence(attempt: Attempt, effect: EffectRow) -> bool:
 # --- Posting marks ------------------------------------------------------------------------------------------
 # An awaited run's *failure* is recorded only just before the body's next write. A body that has acted on the
 # failure therefore sees it again in every attempt. If the body just let the error propagate, retrying both
-# runs can still succeed. Recording another awaited run's outcome doesn't count as acting on a failure.
+# runs can still succeed. An alert doesn't count as acting on a failure. Nor does recording another awaited
+# run's outcome, or a note about an effect.
 
 
-def post_mark(attempt: Attempt, command: c.Mark, receipt: Receipt | None = None) -> None:
+def post_mark(
+    attempt: Attempt, command: c.Mark, receipt: Receipt | None = None, *, acts: bool = True
+) -> None:
     """Submit a mark ahead of later writes, without waiting. If it can't be recorded, the attempt is lost."""
-    if command.kind is not MarkKind.RESULT:
+    if acts and command.kind not in (MarkKind.RESULT, MarkKind.DOUBT):
         record_failures(attempt)
 
     def recorded(outcomes: list[c.Outcome] | None, error: BaseException | None) -> list[asyncio.Future[Any]]:

@@ -25,7 +25,7 @@ class _Group(type):
     def __instancecheck__(cls, instance: Any) -> bool:
         if not isinstance(instance, BaseException):
             return False
-        if matched := vars(instance).get(GROUPS):
+        if (matched := vars(instance).get(GROUPS)) is not None:
             return cls.__name__ in matched
         proofs = (cls.proofs.get(name_of(kind)) for kind in type(instance).__mro__)
         return any(proves(instance) for proves in proofs if proves is not None)

@@ -108,6 +108,8 @@ def is_down(error: BaseException, *, seen: int | None = None) -> bool | None:
 _LONGEST_DELAY = 366 * 86_400.0
 """The longest plausible retry delay in seconds. A larger number is assumed not to be a delay."""
 _SLOW_DOWN = (429, 503)
+REFUSAL: Final = "_effectlog_refusal"
+"""The attribute in which an unanswered request's error carries the refusal of its resend."""
 
 
 def retry_delay_of(error: BaseException) -> float:
@@ -128,7 +130,7 @@ def _parts(error: BaseException | None, depth: int) -> Iterator[BaseException]:
     if error is None or depth == 0:
         return
     yield error
-    yield from _parts(error.__cause__, depth - 1)
+    yield from _parts(vars(error).get(REFUSAL, error.__cause__), depth - 1)
     if isinstance(error, BaseExceptionGroup):
         for member in error.exceptions:
             yield from _parts(member, depth - 1)

@@ -226,6 +226,12 @@ def _all_named(name: str) -> list[DeclaredEffect]:
     return [effect for effect in found if effect.spec.name == name] or found
 
 
+def is_alert(name: str) -> bool | None:
+    """Whether the effect with this stored name has ``after_doubt=True``, or None if it isn't declared."""
+    found = _all_named(name)
+    return all(effect.spec.after_doubt for effect in found) if found else None
+
+
 def declared_effect(name: str) -> EffectSpec | None:
     """Return the effect with this stored name, or None. Raise ConfigurationError if there are several."""
     found = effects_named(name)

@@ -203,6 +203,10 @@ class TaskSpec(Struct, frozen=True, weakref=True):
     queue: str | None = None
     by_caller: bool = False
     """Whether an error fails the run at once, and the next call restarts it. ``retry`` is the default."""
+    holds_divergence: bool = False
+    """Whether a person must approve a request that takes another way than an earlier attempt."""
+    after_doubt: bool = False
+    """Whether the task's function is an effect with ``after_doubt=True``, which replaces nothing."""
 
     @property
     def names(self) -> tuple[str, ...]:

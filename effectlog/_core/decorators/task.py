@@ -99,6 +99,7 @@ def durable_task(
     queue: str | None = None,
     on_dead: Any = None,
     on_failure: Literal["undo"] | None = None,
+    on_divergence: Literal["warn", "hold"] = "warn",
     every: str | timedelta | None = None,
     timezone: str | None = None,
     missed: Literal["last", "all", "none"] | None = None,
@@ -137,6 +138,9 @@ def durable_task(function: Any = None, /, **options: Any) -> Any:  # noqa: D417 
             task is declared later, pass its stored name.
         on_failure: ``"undo"`` undoes the run's completed effects once it has failed for good; see
             ``Run.undo``. While an effect is in doubt, the run is held instead. Excludes ``on_dead``.
+        on_divergence: what happens before an attempt sends an effect or starts a run, if it hasn't come past
+            all that an earlier attempt may have applied. ``"warn"`` warns and goes on. ``"hold"`` holds the
+            run until a person approves or rejects that step. An inner task has its own option.
         every: the task's schedule, as a five-field cron expression (``"30 2 * * *"``) or a timedelta. The
             task receives the scheduled time as ``tick``, a datetime in the schedule's time zone.
         timezone: the time zone in which ``every`` is interpreted, such as ``"Europe/Paris"``. Default: UTC.
@@ -197,6 +201,7 @@ def _checked_spec(
     queue: str | None = None,
     on_dead: Any = None,
     on_failure: str | None = None,
+    on_divergence: str = "warn",
     **schedule: Any,
 ) -> TaskSpec:
     refuse_uncallable(function, "@durable_task")
@@ -215,6 +220,9 @@ def _checked_spec(
             f"task {stored}: key= excludes on= and every=, because an event or a tick gives its runs their "
             "key. Remove key=, or have this task call another task that has it"
         )
+    if on_divergence not in ("warn", "hold"):
+        raise ConfigurationError(f"task {stored}: on_divergence={on_divergence!r} must be 'warn' or 'hold'")
+    beneath = getattr(inner, "_self_caller", None)  # Only an effect's wrapper has this attribute.
     by_caller = _by_caller(stored, retry, on_dead=on_dead, on_failure=on_failure, on=on, **schedule)
 
     def template(option: str, given: Any) -> KeyTemplate | None:
@@ -237,6 +245,8 @@ def _checked_spec(
         accepts=Annotation(annotated(inner), argument_annotations),
         retry=retry if isinstance(retry, Retry) else Retry(),
         by_caller=by_caller,
+        holds_divergence=on_divergence == "hold",
+        after_doubt=beneath is not None and beneath.spec.after_doubt,
         aliases=(
             *texts(aliases, f"task {stored}: aliases="),
             *(all_names(function)[1:] if name is None else ()),

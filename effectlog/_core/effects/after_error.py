@@ -10,14 +10,16 @@ import logging
 import time
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 from effectlog._base.caused_by import by_class
 from effectlog._base.contract import Verdict
 from effectlog._base.error_info import describe
+from effectlog._base.http_errors import status_of
 from effectlog._base.model import ErrorInfo, Policy
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.stop import Postponed
+from effectlog._core.clients.failures import WRAPS_NOT_SENT
 from effectlog._core.clients.read_errors import may_be_5xx, retry_delay_of
 from effectlog._core.clients.stripe_refusals import follows_write, refusal_of
 from effectlog._core.context import Request
@@ -26,6 +28,7 @@ from effectlog._core.effects import doubt_policy
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.codec_outage import patiently
 from effectlog._core.effects.error_fields import CAUSE, stored_fields
+from effectlog._core.effects.lost_answers import follows_lost_answer, for_caller
 from effectlog._core.effects.sent_keys import has_unbound_write
 from effectlog._core.effects.settle_doubt import park_for
 from effectlog._core.effects.sync_or_async import Sleep
@@ -43,6 +46,7 @@ IN_FLIGHT_BUDGET = 120.0
 
 _NOT_TAKEN = {401, 408, 409, 425, 429}
 """HTTP statuses that don't prove failure: the request wasn't executed, or another request was."""
+_DOWN = 500
 _AFTER_REFUSAL = (Exception, EffectHeld, BaseExceptionGroup)
 """What a function may raise because a client has refused its request."""
 _ADVICE = "final= "
@@ -73,23 +77,11 @@ async def after_error(
     declared = verdict is Verdict.NOT_APPLIED or isinstance(error, state.spec.not_applied)
     refusal = refusal_of(sent, error) if request and _saw_all_writes(state, request) else None
     alone = state.effect is not None and state.effect.open_requests == 1
+    after_lost = follows_lost_answer(state)
+    if final and after_lost and not _answers_for_all(state, error):
+        final, declared = False, True
     if final or (refusal == "declined" and alone and not declared):
-        runtime, info = state.attempt.runtime, describe(error)
-        wraps = not isinstance(error, by_class(state.spec.final))
-        encode = partial(
-            stored_fields,
-            error,
-            runtime.codec,
-            runtime.max_value_bytes,
-            {CAUSE: error.__cause__} if wraps else {},
-        )
-        fields = None
-        try:
-            fields = await patiently(state.attempt, state.call.key, encode)
-        finally:
-            state.finish(c.RequestOutcome.FINAL, info, error_fields=fields)
-        failed = await state.failure(info, fields)
-        raise failed from (error if failed.__cause__ is None else failed.__cause__)
+        await _fail_for_good(state, error)
     after_write = follows_write(sent, error)
     if (declared or refusal) and not after_write:
         new_key = _has_used_its_key_up(state, error, verdict)
@@ -99,11 +91,47 @@ async def after_error(
     else:
         hold = _may_have_lost_its_key(state, error, request)
         state.finish(c.RequestOutcome.UNKNOWN, _with_cure(state, error, after_write=after_write), hold=hold)
+    # Stripe repeats a decline for its key, so that one is the earlier request's answer too.
+    unsent = state.not_applied or (isinstance(error, WRAPS_NOT_SENT) and not after_write)
+    raised = for_caller(state, error, refused=unsent and refusal != "declined", after_lost=after_lost)
     slowed = note_slow_down(state, error) or any(error is one for one in state.attempt.errors.failed_probes)
-    if state.attempt.calls.is_left_behind(state.call.key):
-        raise error
-    await _before_next_try(state, error, slowed=slowed)
+    left_behind = state.attempt.calls.is_left_behind(state.call.key)
+    if left_behind or not await _tries_again(state, error, slowed=slowed):
+        raise raised
     return False, None
+
+
+async def _fail_for_good(state: CallState, error: BaseException) -> NoReturn:
+    runtime, info = state.attempt.runtime, describe(error)
+    more = {} if isinstance(error, by_class(state.spec.final)) else {CAUSE: error.__cause__}
+    encode = partial(stored_fields, error, runtime.codec, runtime.max_value_bytes, more)
+    fields = None
+    try:
+        fields = await patiently(state.attempt, state.call.key, encode)
+    finally:
+        state.finish(c.RequestOutcome.FINAL, info, error_fields=fields)
+    failed = await state.failure(info, fields)
+    raise failed from (error if failed.__cause__ is None else failed.__cause__)
+
+
+def _answers_for_all(state: CallState, error: BaseException) -> bool:
+    """Whether a resend's ``final=`` error is about the operation. Warn if no contract backs that."""
+    for one in filter(None, (error, error.__cause__)):
+        status = status_of(one) or 0
+        if isinstance(one, (WRAPS_NOT_SENT, ConnectionError)) or status in _NOT_TAKEN or status >= _DOWN:
+            return False
+    attempt, spec = state.attempt, state.spec
+    is_backed = spec.destination is not None and spec.destination.deduplicates
+    if not is_backed and attempt.runtime.is_first("final after doubt", spec.name, type(error).__name__):
+        warn(
+            f"effect {state.call.key!r} of run {attempt.run_id} fails for good with {type(error).__name__}, "
+            "although an earlier request got no answer, and may have been applied. If that error only means "
+            "'not sent', raise it from the client's error, or declare it in not_applied=. If the destination "
+            "repeats its first answer, declare its contract in destination=",
+            state.call.function,
+            **state.extra,
+        )
+    return True
 
 
 def _is_final(spec: EffectSpec, error: BaseException) -> bool:
@@ -260,24 +288,24 @@ def _may_have_lost_its_key(state: CallState, error: BaseException, request: Requ
     return may_be_5xx(error, seen=None if request is None else request.status)
 
 
-async def _before_next_try(state: CallState, error: BaseException, *, slowed: bool) -> None:
-    """Sleep until the effect's next retry, or raise the error if the effect is not retried.
+async def _tries_again(state: CallState, error: BaseException, *, slowed: bool) -> bool:
+    """Sleep until the effect's next retry. Return False if the effect is not retried.
 
     If the destination ``slowed`` or paused all callers, the retry isn't counted, and its limit sets the wait.
     """
     retry = state.spec.retry
     if retry is None or not isinstance(error, Exception) or isinstance(error, EffectLogControl):
-        raise error
+        return False
     if retry.ends_after_error(state.tries - slowed) or isinstance(error, retry.give_up_on):
-        raise error
+        return False
     state.attempt.check_open()  # The task body must not conclude that retries are exhausted.
     if state.effect is not None and state.effect.unsettled and state.effect.policy is Policy.HOLD:
-        return  # A held effect is not resent, so no delay is needed.
+        return True  # A held effect is not resent, so no delay is needed.
     if slowed:
         state.tries -= 1
-        return
-    requested = _requested_delay(state, error)
-    await Sleep(state.attempt, retry.delay_after(state.tries, requested))
+    else:
+        await Sleep(state.attempt, retry.delay_after(state.tries, _requested_delay(state, error)))
+    return True
 
 
 def _requested_delay(state: CallState, error: BaseException) -> float:

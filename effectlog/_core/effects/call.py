@@ -22,6 +22,7 @@ from effectlog._core.decorators.spec import Undo, check_task
 from effectlog._core.effects import doubt_policy, sent_keys
 from effectlog._core.effects.after_error import after_error
 from effectlog._core.effects.call_state import CallState
+from effectlog._core.effects.divergence import check_effect
 from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.recorded import Recorded, confirm
 from effectlog._core.effects.replay import NextStep, next_step, recorded_result
@@ -178,7 +179,9 @@ class Call(CallState):
         if spec.transactional:
             check_fits(spec, attempt.engine.store)
         attempt.check_way(self.call.key)
-        if spec.approval is not None or self.unapproved or attempt.marks.asked:
+        if attempt.journal.earlier_steps is not None:
+            await check_effect(self)
+        elif spec.approval is not None or self.unapproved or attempt.marks.asked:
             await ask_first(self)
         if spec.timeout is not None:
             await self._fit_lease(spec.timeout)
@@ -200,7 +203,7 @@ class Call(CallState):
         """Commit the *started* record. Return False if the caller must check the journal again first."""
         reserved_at, command = time.monotonic(), self._start_command(self.effect)
         try:
-            outcome = await Commit(self.attempt, command)
+            outcome = await Commit(self.attempt, command, acts=not self.spec.after_doubt)
         except BaseException as error:
             self._not_called(error)
             if isinstance(error, StoreError) and error.reason is StoreTrouble.LOCKED_HERE:

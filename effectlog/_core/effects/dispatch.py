@@ -53,6 +53,8 @@ async def perform(state: Call) -> Any:
     task = attempt.body.note_caller()
     if take_cancellation():
         raise asyncio.CancelledError
+    if attempt.journal.earlier_steps is not None:
+        attempt.journal.earlier_steps.note_reached(key)
     if attempt.errors.refusals is not None and attempt.stop is None:
         state.next_step(state.effect)  # Another call must not get this record's error.
         await attempt.errors.refusals.before_call(state)

@@ -13,23 +13,23 @@ import logging
 import threading
 from collections import defaultdict, deque
 from dataclasses import dataclass
-from typing import Literal
-from weakref import WeakValueDictionary
+from typing import Any, Literal
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from effectlog._base.error_info import text_of, with_causes
-from effectlog._base.internals.handlers import in_except_block
-from effectlog._base.model import MAIL, EffectState, MarkKind, RunState
-from effectlog._base.user_warnings import warn
+from effectlog._base.model import EffectState, MarkKind
 from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.body import running_task
 from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.writes import post_mark
-from effectlog._core.clients.failures import GROUPS, groups_of
 from effectlog._core.context import in_task_body
 from effectlog._core.effects.call_state import CallState
-from effectlog._core.effects.error_fields import CAUSE, as_raised, stored_fields
+from effectlog._core.effects.earlier_steps import way_mark
+from effectlog._core.effects.error_fields import as_raised
 from effectlog._core.effects.fail_over_rule import Decision, Failure, Step, decide
 from effectlog._core.effects.fallbacks import handled_error
 from effectlog._core.effects.loaded_rows import loaded
+from effectlog._core.effects.lost_answers import encoded
 from effectlog._core.effects.sync_or_async import Sleep
 from effectlog.errors import EffectLogError
 from effectlog.store import commands as c
@@ -57,13 +57,22 @@ def _turned_away(mark: MarkRow) -> bool:
     return not (mark.evidence or "").startswith(_EFFECT)
 
 
+def _marks(run: StoredRun) -> list[tuple[str, MarkRow]]:
+    marks = (mark for mark in run.marks if mark.kind is MarkKind.DOUBT and mark.key.startswith(_PREFIX))
+    return [(mark.key.split("/", 2)[2], mark) for mark in sorted(marks, key=_place)]
+
+
+def latest_refusal(run: StoredRun, effect: EffectRow) -> bytes | None:
+    """Return the encoded error of the effect's latest request, if that was a recorded refusal."""
+    own = (mark for key, mark in reversed(_marks(run)) if key == effect.key and mark.by == "raised")
+    return next((mark.value for mark in own if _place(mark)[0] == effect.attempt), None)
+
+
 def recorded_refusals(run: StoredRun) -> dict[str, list[MarkRow]]:
     """Return the marks of the errors that the run's next attempt replays, in order, by effect key."""
-    marks = (mark for mark in run.marks if mark.kind is MarkKind.DOUBT and mark.key.startswith(_PREFIX))
     found: dict[str, list[MarkRow]] = defaultdict(list)
     last_attempt = {}
-    for mark in sorted(marks, key=_place):
-        key = mark.key.split("/", 2)[2]
+    for key, mark in _marks(run):
         last_attempt[key] = _place(mark)[0]
         if mark.by == "raised":
             found[key].append(mark)
@@ -108,6 +117,8 @@ def note_error(call: CallState, error: Exception) -> object:
     attempt = call.attempt
     if attempt.stop is not None:
         return None
+    if attempt.journal.earlier_steps is not None and call.effect is not None and call.effect.unsettled:
+        attempt.journal.earlier_steps.note_doubt(call.call.key)
     with _creating:
         attempt.errors.refusals = refusals = attempt.errors.refusals or Refusals(attempt, {})
     return refusals.note_error(call, error, None)
@@ -117,6 +128,12 @@ def note_step(attempt: Attempt, what: str) -> list[c.Mark]:
     """Submit the new refusals ahead of a run or a wait that may replace them. Return their marks."""
     refusals: Refusals | None = attempt.errors.refusals
     return refusals.note_step(what, None) if refusals is not None and in_task_body() else []
+
+
+def _is_passed(call: CallState) -> bool:
+    """Whether the attempt has come past an effect that a later one could send."""
+    effect, earlier = call.effect, call.attempt.journal.earlier_steps
+    return not (effect is None or effect.settled_for_good or (earlier and earlier.is_ahead(effect.key)))
 
 
 @dataclass(slots=True, weakref_slot=True)
@@ -150,8 +167,10 @@ class Refusals:
         """Keeps the entry that is most likely needed, even if the task drops the traceback."""
         self._timeouts: dict[str, Failure] = {}
         """By their texts, because asyncio passes on only a copy of a thread's TimeoutError."""
-        self._last_at = 0
-        self._ending: list[Failure] = []
+        self._unfollowed: dict[int, str] = {}
+        """The keys of the failures that may be sent again, and that no step has followed yet."""
+        self._of_task: WeakKeyDictionary[asyncio.Task[Any], list[int]] = WeakKeyDictionary()
+        self.ending: list[Failure] = []
 
     async def before_call(self, call: CallState) -> None:
         """Record the refusals that this call follows. Raise the effect's next recorded one, if it has any."""
@@ -179,30 +198,30 @@ class Refusals:
             if marks := self.to_replay.get(key):
                 return marks.popleft()
         unsent = effect.state is EffectState.FAILED and not effect.final
-        if unsent and last.evidence not in self._reached:  # Last time, the task had given up by now.
-            if key not in self._waited:
-                # A loop with a deadline still has time, because replays are fast. So take as long as before.
-                self._waited.add(key)
-                began = [one.started_at for one in attempt.run.attempts if one.number == _place(last)[0]]
-                await Sleep(attempt, min(last.at - max([effect.started_at, *began]) + _MARGIN, _LONGEST_WAIT))
-                attempt.check_open()
-                return last
-            _warn(attempt, _EXTRA_CALL, key, last.evidence)
+        if unsent and last.evidence not in self._reached and key not in self._waited:
+            # Last time, the task had given up by now. A loop with a deadline still has time, because replays
+            # are fast. So take as long as before.
+            self._waited.add(key)
+            began = [one.started_at for one in attempt.run.attempts if one.number == _place(last)[0]]
+            await Sleep(attempt, min(last.at - max([effect.started_at, *began]) + _MARGIN, _LONGEST_WAIT))
+            attempt.check_open()
+            return last
         if self.to_replay.pop(key, None) is not None and not effect.settled_for_good:
             self._mark(key, "sent")
         return None
 
     def note_error(self, call: CallState, error: BaseException, mark: MarkRow | None) -> _Raised:
-        key, runtime = call.call.key, self._attempt.runtime
-        if call.not_applied:  # Encoded now, because the task's handler may change it.
-            more = {CAUSE: error.__cause__, GROUPS: groups_of(error)}
-            fields = stored_fields(error, runtime.codec, runtime.max_value_bytes, more)
+        key = call.call.key
+        fields = encoded(call, error) if call.not_applied else None  # The task's handler may change it.
         with self._lock:
             if call.not_applied:
                 self._new.setdefault(key, []).append(fields)
             failure = Failure(next(self._numbers), key, self._attempt.body.is_main_caller, mark is not None)
             self._first.setdefault(key, failure)
-            self._last_at = failure.at
+            if mark is None and _is_passed(call):
+                self._unfollowed[failure.at] = key
+                if (task := running_task()) is not None:
+                    self._of_task.setdefault(task, []).append(failure.at)
             if type(error) is TimeoutError and not failure.in_body:
                 self._timeouts[text_of(error)] = failure
             raised = self._latest = self._raised[id(error)] = _Raised(error, failure, mark)
@@ -214,21 +233,13 @@ class Refusals:
         return self._timeouts.get(text_of(error)) if type(error) is TimeoutError else None
 
     def note_step(self, what: str, key: str | None) -> list[c.Mark]:
-        attempt, marks = self._attempt, []
+        attempt = self._attempt
         handled = handled_error(attempt)
         with self._lock:
             known = map(self._failure_of, () if handled is None else with_causes(handled))
             handles = [failure.at for failure in known if failure is not None]
-            passes = handled is not None and self._last_at in handles and not in_except_block(handled)
-            self._steps.append(
-                Step(
-                    next(self._numbers),
-                    key,
-                    attempt.body.is_main_caller,
-                    handles,
-                    self._last_at if passes else None,
-                )
-            )
+            self._steps.append(step := Step(next(self._numbers), key, attempt.body.is_main_caller, handles))
+            marks = self._mark_followed(step)
             self._reached.add(what)
             self._latest = None
             for refused in [other for other in self._new if other != key]:  # A repeat replaces nothing.
@@ -236,8 +247,16 @@ class Refusals:
                 if not effect.settled_for_good:
                     marks += [self._mark(refused, "raised", fields, what) for fields in errors]
                     self._recorded.setdefault(refused, [])
-                    if effect.unsettled and effect.error is not None:
-                        _warn(attempt, _IN_DOUBT, refused, what)
+        return marks
+
+    def _mark_followed(self, step: Step) -> list[c.Mark]:
+        """Record which errors the step may be a reaction to. A sibling's step is none."""
+        attempt, marks = self._attempt, []
+        own = self._of_task.pop(task, []) if (task := running_task()) else []
+        for at in [*self._unfollowed] if step.in_body else [*step.handles, *own]:
+            if (key := self._unfollowed.pop(at, step.key)) and key != step.key:
+                marks.append(way_mark(attempt, "followed", key, by="handler" if at in step.handles else None))
+                post_mark(attempt, marks[-1])
         return marks
 
     def _mark(self, key: str, event: _Event, value: bytes | None = None, step: str | None = None) -> c.Mark:
@@ -257,7 +276,7 @@ class Refusals:
 
     def note_end(self, error: BaseException | None) -> None:
         """Find the failures behind the body's error, while its unfinished calls are still under way."""
-        self._ending, self._latest = self._behind(error, set()), None
+        self.ending, self._latest = self._behind(error, set()), None
 
     def _behind(self, error: BaseException | None, seen: set[int]) -> list[Failure]:
         """Return the failures that the error is or wraps, but not the earlier ones in their contexts."""
@@ -315,23 +334,18 @@ class Refusals:
             for step in self._steps
             if step.key is None or step.key in applied
         ]
-        decision = decide(refusals, steps, self._ending)
-        attempt.marks.failures.clear()  # A mark would record them, although the body has only let them pass.
+        decision = decide(refusals, steps, self.ending)
+        for key in decision.collected:
+            post_mark(attempt, way_mark(attempt, "collected", key))
         for key in decision.resend:
             del self._recorded[key]
             self._mark(key, "lifted")
         return decision
 
-    def report(self, decision: Decision, end: c.EndAttempt) -> None:
-        """Warn of a resend that may pay twice. If the run has failed, log what a retry would not send."""
-        attempt, failed = self._attempt, end.state is RunState.FAILED
-        risky = [key for key in decision.risky if not attempt.journal[key].settled_for_good]
-        keys = [*risky, *(step.key for step in self._steps)]
-        # Django's mail can declare none of the cures, and one mail seldom replaces another.
-        only_mails = all(key and key in attempt.journal and attempt.journal[key].name == MAIL for key in keys)
-        if risky and not only_mails and not (failed and attempt.task.undoes):
-            _warn(attempt, _RESEND, risky[0])
-        for key in self._recorded if failed else ():
+    def report_unsent(self) -> None:
+        """Log what a retry of the failed run would not send."""
+        attempt = self._attempt
+        for key in self._recorded:
             if not attempt.journal[key].settled_for_good:
                 logger.warning(
                     "effectlog: effect %r of run %s stays unsent, even in a retry: the task went on after its "
@@ -339,34 +353,3 @@ class Refusals:
                     *(key, attempt.run_id),
                     extra=attempt.extra | {"effect_key": key},
                 )
-
-
-# --- Warnings -----------------------------------------------------------------------------------------------
-
-_RESEND = (
-    "run {run} of task {task} went on after effect {key!r} was not applied, and then raised an error, so its "
-    "next attempt sends that effect again. If a later step was a fallback, both may happen: declare the "
-    "effect's error in final=, which is never sent again. If the later effects replace nothing, as an alert "
-    "doesn't, declare them with after_doubt=True. A loop that collects errors can raise them in an "
-    "ExceptionGroup"
-)
-_IN_DOUBT = (
-    "run {run} of task {task} goes on to {step} after effect {key!r} was refused, but another request of that "
-    "effect has no answer, and may have been applied. If this is a fallback, both may happen: give the "
-    "effect a look-up or in_doubt='hold', so that its doubt is settled first"
-)
-_EXTRA_CALL = (
-    "run {run} of task {task} sends effect {key!r} again, although an earlier attempt had given it up and "
-    "gone on to {step}. If that was a fallback, both may happen: let the same number of errors end the loop "
-    "in every attempt, or declare the error in final="
-)
-
-
-def _warn(attempt: Attempt, template: str, key: str, step: str | None = None) -> None:
-    """Warn at the user's line the first time. Log later cases, because those runs may pay twice too."""
-    message = template.format(run=attempt.run_id, task=attempt.task.name, key=key, step=step)
-    extra = attempt.extra | {"effect_key": key}
-    if attempt.runtime.is_first(template, attempt.task.name):
-        warn(message, None if attempt.body.is_caller else attempt.task.function, **extra)
-    else:
-        logger.warning("effectlog: %s", message, extra=extra)

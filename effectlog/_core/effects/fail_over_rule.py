@@ -36,16 +36,14 @@ class Step(NamedTuple):
     in_body: bool = True
     handles: Collection[int] = ()
     """The failures in whose handlers the step began."""
-    cleans_up: int | None = None
-    """The latest failure, if that was only passing through a ``finally`` or ``with`` block."""
     in_doubt: bool = False
 
 
 class Decision(NamedTuple):
     resend: list[str]
     """The effects whose refusals are no longer replayed."""
-    risky: list[str]
-    """Those of them that a step may have replaced."""
+    collected: list[str]
+    """The effects whose errors the task has raised in a group, and which no step has replaced."""
     uses_try: bool
 
 
@@ -55,32 +53,22 @@ def decide(refusals: Sequence[Failure], steps: Sequence[Step], ending: Sequence[
     ``refusals`` has the first failure of each such effect in this attempt. ``ending`` has the failures that
     the task has raised or wrapped, and is empty for an error of its own.
     """
-    named = {last.key: last for last in ending}
     key_at = {last.at: last.key for last in ending}
-    steps = [step for step in steps if step.cleans_up not in key_at]
-    doubts = [step for step in steps if step.in_doubt]
+    named = set(key_at.values())
     # A loop that collects failures ends in one of these two ways.
     wants_all = not ending or any(_was_kept(last, steps) for last in ending)
-    reacted_to = {key_at[at] for step in steps for at in step.handles if key_at.get(at, step.key) != step.key}
-    resend, risky, left_new = [], [], False
+    resend, left_new = [], False
     for refusal in refusals:
-        later = _since(refusal, steps)
-        if refusal.key in named:
-            # Concurrent calls go on while an error passes them. They are no reaction to it.
-            in_sequence = (
-                () if named[refusal.key].grouped else (refusal.in_body or one.in_body for one in later)
-            )
-            replaced = refusal.key in reacted_to or any(in_sequence) or any(_since(refusal, doubts))
-        elif wants_all or not _may_be_replaced(refusal, steps, key_at):
-            replaced = any(later)
+        if refusal.key in named or wants_all or not _may_be_replaced(refusal, steps, key_at):
+            resend.append(refusal.key)
         else:
             left_new |= not refusal.replayed
-            continue
-        resend.append(refusal.key)
-        if replaced or refusal.overtaken:
-            risky.append(refusal.key)
+    doubts = [step for step in steps if step.in_doubt]
+    replaced = {key_at[at] for step in steps for at in step.handles if key_at.get(at, step.key) != step.key}
+    replaced |= {refusal.key for refusal in refusals if refusal.overtaken or any(_since(refusal, doubts))}
+    collected = [last.key for last in ending if last.grouped and last.key and last.key not in replaced]
     # Without a try for a new refusal, two effects could take turns at being replayed for ever.
-    return Decision(resend, risky, uses_try=left_new or not any(last.replayed for last in ending))
+    return Decision(resend, collected, uses_try=left_new or not any(last.replayed for last in ending))
 
 
 def _since(failure: Failure, steps: Sequence[Step]) -> Iterator[Step]:

@@ -154,15 +154,19 @@ class Commit(Operation[c.Outcome]):
 
     attempt: Attempt
     command: c.Command
+    acts: bool = True
+    """Whether the command may be the body's reaction to another run's failure. An alert's is none."""
 
     def block(self) -> c.Outcome:
         attempt = self.attempt
-        record_failures(attempt)
+        if self.acts:
+            record_failures(attempt)
         return attempt.engine.commit_sync(self.command, until=attempt.lease.until, chain=attempt.chain)[0]
 
     async def wait(self) -> c.Outcome:
         attempt = self.attempt
-        record_failures(attempt)
+        if self.acts:
+            record_failures(attempt)
         return (await attempt.engine.submit(self.command, until=attempt.lease.until, chain=attempt.chain))[0]
 
 

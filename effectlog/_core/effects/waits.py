@@ -20,6 +20,7 @@ from effectlog._core.attempt.concurrent_work import Parking, take_cancellation
 from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.writes import post_mark, stopped_by
 from effectlog._core.decorators.spec import EndsCall, FactCall, SignalCall, SleepCall, WaitCall
+from effectlog._core.effects.earlier_steps import signal_step
 from effectlog._core.effects.fail_over import note_step
 from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.parking import PARK_AFTER, blocked, park, refuse_beside
@@ -64,6 +65,8 @@ async def _perform(attempt: Attempt, call: WaitCall) -> Any:
         raise asyncio.CancelledError
     if isinstance(call, SignalCall):
         note_step(attempt, f"a wait for signal {call.key!r}")
+        if attempt.journal.earlier_steps is not None:
+            attempt.journal.earlier_steps.note_reached(signal_step(call.key))
     await confirm(attempt)
     match call:
         case SleepCall():

@@ -16,7 +16,7 @@ from effectlog._base.printable import shown
 from effectlog._base.validation import encoded_within
 from effectlog._core import carried, telemetry
 from effectlog._core.attempt.attempt import Attempt
-from effectlog._core.attempt.writes import record_failures, stopped_by
+from effectlog._core.attempt.writes import stopped_by
 from effectlog._core.carried import Carried
 from effectlog._core.context import Request, RunningAttempt, attempt_or_none, place
 from effectlog._core.decorators.registry import registered
@@ -34,12 +34,12 @@ from effectlog._core.decorators.task import (
     with_key,
 )
 from effectlog._core.decorators.watcher import current_watcher
-from effectlog._core.effects.fail_over import note_step
-from effectlog._core.engine.engine import Engine, Runtime
+from effectlog._core.engine.engine import Runtime
 from effectlog._core.keys import KeyTemplate, check_name, differing, fingerprints, new_run_id
 from effectlog._core.runs.callers_thread import on_callers_thread
+from effectlog._core.runs.child_steps import before_children
 from effectlog._core.runs.moved_tasks import MovedTasks
-from effectlog._core.runs.purged import Key, key_of_task
+from effectlog._core.runs.purged import Key, has_run
 from effectlog._core.runs.run import Run
 from effectlog._core.runs.service import RunService
 from effectlog._core.worker.outcome import MAX_DEPTH
@@ -53,7 +53,6 @@ from effectlog.errors import (
 )
 from effectlog.store import commands as c
 from effectlog.store.optional_reads import check_carries, check_orders
-from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import NewRun
 
 T = TypeVar("T")
@@ -73,7 +72,7 @@ class Enqueuer:
     def __init__(self, runtime: Runtime, service: RunService) -> None:
         self.service = service
         self._runtime = runtime
-        self._by_engine = _ByEngine(runtime.engine)
+        self._by_engine = _ByEngine(service)
         self.moved = MovedTasks(runtime.engine)
 
     async def check_moved(self, spec: TaskSpec, command: c.CreateRuns, into: Target | None = None) -> None:
@@ -209,12 +208,7 @@ class Enqueuer:
             orm_rows.check_saved(tasks[0], arguments)
         except EncodingError:
             # A repeat makes no run, and the first run may have changed or deleted the row.
-            engine = self._runtime.engine
-            queries = (RunFilter(task=task, idempotency_key=key, limit=1) for task in tasks)
-            if key is None or not (
-                any(engine.call(engine.store.find(one)).result() for one in queries)
-                or engine.call(key_of_task(key, tasks).purged_runs(self.service)).result()
-            ):
+            if not self._runtime.engine.call(has_run(self.service, tasks, key)).result():
                 raise
 
     def command(
@@ -431,8 +425,8 @@ class Target(Protocol):
 class _ByEngine:
     """Stores new runs in the engine's own transactions, which commit before ``apply`` returns."""
 
-    def __init__(self, engine: Engine) -> None:
-        self._engine = engine
+    def __init__(self, service: RunService) -> None:
+        self._service, self._engine = service, service.engine
 
     async def apply(self, *commands: c.CreateRuns, attempt: RunningAttempt | None) -> list[c.Outcome]:
         """Commit the commands. Raises ConfigurationError inside a transactional effect."""
@@ -443,19 +437,12 @@ class _ByEngine:
                 "a transactional effect must create runs in its own transaction: use "
                 "log.within(current_transaction()), or log.sync.within(...) in a sync effect"
             )
-        before_children(attempt)
+        if attempt is not None:
+            await before_children(cast("Attempt", attempt), self._service, commands)
         return await self._engine.submit_runs(*commands, chain=None if attempt is None else attempt.chain)
 
     async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return await self._engine.read(coroutine)
-
-
-def before_children(attempt: RunningAttempt | None) -> list[c.Mark]:
-    """Record failures first, because the new child run may be a reaction. Return the marks of refusals."""
-    if attempt is None:
-        return []
-    record_failures(cast("Attempt", attempt))
-    return note_step(cast("Attempt", attempt), "another run")
 
 
 # --- Child runs ---------------------------------------------------------------------------------------------

@@ -11,6 +11,7 @@ from effectlog._core.decorators.registry import registered
 from effectlog._core.effects.codec_outage import guarded
 from effectlog._core.runs.service import RunService
 from effectlog.errors import RunPurged
+from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import RunEnd
 
 
@@ -51,6 +52,16 @@ class Key(NamedTuple):
 
 
 NO_KEY = Key()
+
+
+async def has_run(log: RunService, names: Sequence[str], key: str | None) -> bool:
+    """Whether the task with these names has used the run key. Call this on the engine's loop."""
+    if key is None:
+        return False
+    for name in names:
+        if await log.engine.store.find(RunFilter(task=name, idempotency_key=key, limit=1)):
+            return True
+    return bool(await key_of_task(key, names).purged_runs(log))
 
 
 def key_of_task(text: str | None, names: Sequence[str]) -> Key:

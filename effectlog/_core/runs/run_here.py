@@ -25,7 +25,7 @@ from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.decorators.task import spec_of
 from effectlog._core.engine.engine import Runtime
-from effectlog._core.features.children.tree import aftermath, handles_failure
+from effectlog._core.features.children.tree import aftermath
 from effectlog._core.features.children.wait import wake_parents
 from effectlog._core.features.once.marks import joined_runs, undone_runs
 from effectlog._core.features.undo.declared import undos
@@ -46,6 +46,7 @@ from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import RunEnd, RunRow, StoredRun, StoredSummary
 from effectlog.store.rules.holds_and_waits import FOREVER
+from effectlog.store.rules.undo import handles_failure
 
 logger = logging.getLogger("effectlog")
 

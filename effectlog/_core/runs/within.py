@@ -5,18 +5,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
-from typing import Any, ParamSpec, TypeVar
+from collections.abc import Coroutine, Sequence
+from typing import Any, ParamSpec, TypeVar, cast
 
 from effectlog._base.model import Applied, NotApplied, RunState
 from effectlog._base.validation import is_storable
 from effectlog._compat.class_names import shown_in
 from effectlog._core import telemetry
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.context import RunningAttempt, attempt_or_none, place
 from effectlog._core.decorators.task import Task
 from effectlog._core.engine.engine import Runtime
 from effectlog._core.features.approvals.answers import answer_command, answer_within
-from effectlog._core.runs.enqueue import Enqueuer, before_children
+from effectlog._core.runs.child_steps import before_children
+from effectlog._core.runs.enqueue import Enqueuer
 from effectlog._core.runs.resolve import check_settled, decision, named_effect, settle_command
 from effectlog._core.runs.run import Run
 from effectlog._core.runs.send import not_found, signal_command, state_after
@@ -129,20 +131,26 @@ class Within:
         attempt: RunningAttempt | None,
     ) -> list[c.Outcome]:
         """Apply the commands in the caller's transaction, as a ``Target`` for ``enqueue`` and ``emit``."""
-        first = await self._wait_for_earlier_records(attempt)
+        first = await self._wait_for_earlier_records(attempt, commands)
         return (await self._store.apply_within(self._transaction, (*first, *commands)))[len(first) :]
 
-    async def _wait_for_earlier_records(self, attempt: RunningAttempt | None) -> list[c.Mark]:
+    async def _wait_for_earlier_records(
+        self, attempt: RunningAttempt | None, commands: Sequence[c.Command]
+    ) -> list[c.Mark]:
         """Wait for the attempt's earlier records to commit, so that a child run never precedes them.
 
         Stores without concurrent transactions skip this, because the caller's transaction may be blocking
         those records. A transactional effect skips it too: the records commit before its function starts.
-        Returns the marks of refusals that were not awaited, which that transaction must store as well.
+        Returns the marks that the caller's transaction may be blocking, and so must store as well.
         """
-        marks = before_children(attempt)
-        if attempt is None or place.get() is not attempt or not isinstance(self._engine.store, Concurrent):
+        if attempt is None:
+            return []
+        service, blocks = self._enqueuer.service, isinstance(self, BlockingWithin)
+        marks = await before_children(cast("Attempt", attempt), service, commands, blocks=blocks)
+        if not isinstance(self._engine.store, Concurrent):
             return marks
-        await self._commit(attempt, c.CreateRuns((), scope="", fence=attempt.fence))
+        if place.get() is attempt:
+            await self._commit(attempt, c.CreateRuns((), scope="", fence=attempt.fence))
         return []
 
     async def _commit(self, attempt: RunningAttempt, command: c.Command) -> None:
@@ -162,7 +170,7 @@ class BlockingWithin(Within):
         *commands: c.CreateRuns | c.Decision,
         attempt: RunningAttempt | None,
     ) -> list[c.Outcome]:
-        first = await self._wait_for_earlier_records(attempt)
+        first = await self._wait_for_earlier_records(attempt, commands)
         return self._store.apply_within_sync(self._transaction, (*first, *commands))[len(first) :]
 
     async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:

@@ -27,6 +27,7 @@ from effectlog._core.child_processes import publish_task_status
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.decorators.task import call_arguments
 from effectlog._core.effects import dispatch, sent_keys
+from effectlog._core.effects.earlier_steps import load_earlier_steps
 from effectlog._core.effects.fail_over import load_refusals
 from effectlog._core.engine.engine import Runtime
 from effectlog._core.engine.run_ends import end_by
@@ -49,7 +50,7 @@ from effectlog._core.worker.outcome import (
     undone,
     unreadable_arguments,
 )
-from effectlog._core.worker.unused_work import report_unused_work
+from effectlog._core.worker.unused_work import report_kept_failures, report_unused_work
 from effectlog.codec.named import check_codec
 from effectlog.errors import CodecUnavailable, ConfigurationError, DecodingError, EffectLogError, StoreError
 from effectlog.store import commands as c
@@ -155,7 +156,10 @@ class AttemptExecutor:
 
     async def _until_over(self, args: tuple[Any, ...], kwargs: dict[str, Any], values: Carried) -> BodyResult:
         """Execute the body, stop the attempt, and wait for the calls that the body has left in flight."""
-        attempt, began = self.attempt, time.monotonic()
+        attempt = self.attempt
+        if attempt.fence.attempt > 1 and not is_undo_task(attempt.task):
+            await load_earlier_steps(attempt)
+        began = time.monotonic()
         waiting = first_caller.expected(attempt)
         body = await self._execute(args, kwargs, values)
         self._error = body.error
@@ -174,6 +178,8 @@ class AttemptExecutor:
         await self._until_quiet()
         if body.error is None and attempt.body_is_over:
             report_unused_work(attempt, body.value)
+        elif attempt.errors.kept_failures and body.error is not None and attempt.body_is_over:
+            report_kept_failures(attempt, body.error)
         return body
 
     async def _execute(self, args: tuple[Any, ...], kwargs: dict[str, Any], values: Carried) -> BodyResult:

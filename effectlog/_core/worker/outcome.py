@@ -220,7 +220,8 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
         end = _end_by_error(attempt, error)
     else:  # The error is an old one, and its destination may be back.
         end = _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=describe(error))
-    attempt.errors.refusals.report(decision, end)
+    if end.state is RunState.FAILED:
+        attempt.errors.refusals.report_unsent()
     return end
 
 

@@ -1,16 +1,19 @@
-"""Warns when a body returns although an effect is unsent or in doubt, or a record was never used."""
+"""Warns when a body ends although work is unsent or in doubt, or a record was never used."""
 
 from __future__ import annotations
 
 import contextlib
 import logging
 
+from effectlog._base.error_info import with_causes
 from effectlog._base.model import (
     EffectState,
     MarkKind,
 )
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.decorators.registry import is_alert
+from effectlog.errors import RunFailed
 from effectlog.store.from_url import store_flag
 from effectlog.store.rules.holds_and_waits import doubts_that_hold
 
@@ -32,6 +35,26 @@ def report_unused_work(attempt: Attempt, value: object) -> None:
     if attempt.marks.rows:
         _report_unused_marks(attempt)
         _report_unused_signals(attempt)
+
+
+def report_kept_failures(attempt: Attempt, error: BaseException) -> None:
+    """Warn if the body fails over an inner run's old error, which it has raised or, as a batch, counted."""
+    failed = {one.run_id for one in with_causes(error) if isinstance(one, RunFailed)}
+    of_effect = attempt.errors.refusals is not None and attempt.errors.refusals.ending
+    for what, task, run_id in attempt.errors.kept_failures:
+        if run_id in failed or not (failed or of_effect):
+            warn_of_kept_failure(attempt, what, task, run_id)
+
+
+def warn_of_kept_failure(attempt: Attempt, what: str, task: str, run_id: str) -> None:
+    if attempt.runtime.is_first("kept failure", attempt.task.name, task):
+        warn(
+            f"{what} in run {attempt.run_id} doesn't restart the failed run {run_id}, and raises its old error: "
+            "the calling run has waited for that failure, or has recorded something after it, even in "
+            "concurrent code. Call the task from outside, or from a run with another key",
+            attempt.task.function,
+            **attempt.extra,
+        )
 
 
 def _report_left_behind(attempt: Attempt) -> None:
@@ -135,7 +158,8 @@ def _report_unclaimed(attempt: Attempt) -> None:
         # An unsent effect has no duplicate. It may be a fallback that this attempt didn't need.
         if key not in attempt.calls.called and (effect.final or effect.state is not EffectState.FAILED)
     ]
-    if not left:
+    alerts = set(filter(is_alert, {effect.name for effect in left}))
+    if not (left := [effect for effect in left if effect.name not in alerts]):
         return
     new = [effect for effect in attempt.journal.values() if effect.attempt == attempt.fence.attempt]
     parts = []

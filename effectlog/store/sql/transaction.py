@@ -14,7 +14,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from effectlog._base.model import RunState
+from effectlog._base.model import MarkKind, RunState
 from effectlog.errors import ConfigurationError, StoreError
 from effectlog.store import commands as c
 from effectlog.store.rows import EffectRow, NewRun, RunEnd, StoredRun
@@ -341,5 +341,6 @@ def marked_run(command: c.Command) -> str | None:
 def check_commands(commands: Sequence[c.Command]) -> None:
     for command in commands:
         sent = isinstance(command, c.Decision) and getattr(command, "fence", None) is None
-        if not sent and not isinstance(command, (c.CreateRuns, c.FinishEffect)):
+        is_note = isinstance(command, c.Mark) and command.kind is MarkKind.DOUBT  # It goes with a child run.
+        if not (sent or is_note or isinstance(command, (c.CreateRuns, c.FinishEffect))):
             raise ConfigurationError(f"{type(command).__name__} can't be part of a caller's transaction")

@@ -48,7 +48,7 @@ def warned(providers: Providers) -> Iterator[list[warnings.WarningMessage]]:
 
 
 def warns_of_resend(warned: list[Any]) -> bool:
-    return bool(warned) and "declare the effect's error in final=" in str(warned.pop().message)
+    return bool(warned) and "takes another way" in str(warned.pop().message)
 
 
 # --- One provider pays --------------------------------------------------------------------------------------
@@ -154,6 +154,7 @@ async def test_a_later_effects_error_sends_only_that_effect_again(
     assert (providers.requests["a"], providers.applied[-1]) == (1, "receipt")
     if then is is_wrapped:
         assert "did not call effects" in str(warned.pop().message)
+        assert warns_of_resend(warned)
 
 
 async def test_the_lost_answer_of_the_fallback_is_not_taken_for_the_error_that_it_follows(
@@ -260,12 +261,12 @@ async def test_a_child_in_the_callers_transaction_is_never_stored_without_the_re
             if isinstance(db, sqlite3.Connection):
                 db.execute("BEGIN IMMEDIATE")
             current_log().sync.within(db).enqueue(send_once, "b")
-            (count,) = db.execute(f"SELECT count(*) FROM {marks}").fetchone()
+            (count,) = db.execute(f"SELECT count(*) FROM {marks} WHERE by = 'raised'").fetchone()
             db.commit()
         return count
 
     providers.down("a")
-    assert await log.run(task(pay)) == 1
+    assert await log.run(task(pay, Retry(max_attempts=1))) == 1
 
 
 async def test_the_caught_error_of_a_transactional_effect_is_a_refusal(
@@ -386,7 +387,7 @@ async def test_a_loop_that_never_comes_to_its_recorded_step_warns_and_sends(
     providers.down("a")
     assert await log.run(task(pay)) == "a"
     assert "did not call effects" in str(warned.pop().message)
-    assert "had given it up and gone on to effect 'send:page'" in str(warned.pop().message)
+    assert "an earlier attempt went on to effect 'send:page'" in str(warned.pop().message)
 
 
 async def test_a_skipped_item_stays_skipped_and_is_logged(
@@ -450,7 +451,7 @@ async def test_an_error_keeps_its_text_without_the_attributes_that_made_it(log: 
 
 
 async def test_a_plain_call_that_gives_up_on_such_an_error_raises_its_class_again(
-    log: EffectLog, providers: Providers, warned: list[Any]
+    log: EffectLog, providers: Providers
 ) -> None:
     def pay() -> None:
         try:
@@ -466,7 +467,7 @@ async def test_a_plain_call_that_gives_up_on_such_an_error_raises_its_class_agai
     for _ in range(2):
         with pytest.raises(ConnectionRefusedError):
             await asyncio.to_thread(pays)
-    assert (providers.requests["a"], warns_of_resend(warned)) == (1, True)
+    assert providers.requests["a"] == 1
 
 
 async def test_a_handler_that_reads_a_lost_attribute_fails_without_paying_again(
@@ -572,7 +573,7 @@ async def test_what_replaces_nothing_records_nothing(
     async with log.worker(tasks=[pays]):
         assert await run.result() == "a"
     assert not any(mark.key.startswith("refusal/") for mark in (await log.run_service.stored(run.id)).marks)
-    assert "an earlier attempt recorded" in str(warned.pop().message)
+    assert step is alert or "an earlier attempt recorded" in str(warned.pop().message)
 
 
 ENDS = {
@@ -604,47 +605,8 @@ async def test_a_loop_that_collects_errors_sends_each_item_with_its_second_try(
     assert warns_of_resend(warned) == (end != "group")
 
 
-async def test_the_warning_comes_before_a_fail_over_with_an_error_of_its_own_pays_again(
-    log: EffectLog, providers: Providers, warned: list[Any]
-) -> None:
-    def pay() -> None:
-        fail_over("a", "b")
-        raise LookupError("a bug")
-
-    providers.down("a")
-    with pytest.raises(RunFailed):
-        await log.run(task(pay, Retry(max_attempts=1)))
-    assert (providers.applied, warned[0].lineno) == (["b"], pay.__code__.co_firstlineno)
-    assert warns_of_resend(warned)
-
-
-async def test_every_later_run_that_may_pay_twice_is_logged(
-    log: EffectLog, providers: Providers, warned: list[Any], caplog: pytest.LogCaptureFixture
-) -> None:
-    pays = task(lambda: (fail_over("a", "b"), 1 / 0), Retry(max_attempts=1))
-    for _ in range(2):
-        providers.down("a")
-        with pytest.raises(RunFailed) as failed:
-            await log.run(pays)
-    assert warns_of_resend(warned)
-    assert [one.run_id for one in caplog.records if "both may happen" in one.getMessage()] == [
-        failed.value.run_id
-    ]
-
-
-async def test_a_step_that_cleans_up_is_no_fallback(log: EffectLog, providers: Providers) -> None:
-    def pay() -> str:
-        try:
-            return send("a")
-        finally:
-            send("unlock")
-
-    providers.down("a")
-    assert await log.run(task(pay)) == "a"
-
-
 async def test_a_task_that_gives_up_on_a_replayed_error_is_not_restarted(
-    log: EffectLog, providers: Providers, warned: list[Any]
+    log: EffectLog, providers: Providers
 ) -> None:
     def pay() -> None:
         try:
@@ -657,10 +619,12 @@ async def test_a_task_that_gives_up_on_a_replayed_error_is_not_restarted(
     providers.down("a")
     with pytest.raises(RunFailed, match="the order is cancelled"):
         await log.run(task(pay, Retry(give_up_on=LookupError)))
-    assert (providers.applied, warns_of_resend(warned)) == (["apology"], True)
+    assert providers.applied == ["apology"]
 
 
-async def test_replayed_errors_buy_no_endless_tries(log: EffectLog, providers: Providers) -> None:
+async def test_replayed_errors_buy_no_endless_tries(
+    log: EffectLog, providers: Providers, warned: list[Any]
+) -> None:
     async def mail_all() -> None:
         errors = []
 
@@ -678,6 +642,7 @@ async def test_replayed_errors_buy_no_endless_tries(log: EffectLog, providers: P
     with pytest.raises(RunFailed):
         await log.run(task(mail_all, Retry(max_attempts=3, delay=0)))
     assert max(providers.requests.values()) <= 3
+    assert warns_of_resend(warned)
 
 
 async def test_a_run_that_is_undone_has_no_resend_to_warn_of(log: EffectLog, providers: Providers) -> None:
@@ -799,28 +764,17 @@ async def test_an_effect_that_an_earlier_build_has_applied_since_is_not_replaced
 # --- A refusal of an effect in doubt ------------------------------------------------------------------------
 
 
-async def test_a_refused_resend_warns_before_the_fallback_and_is_not_sent_again(
-    log: EffectLog, providers: Providers, warned: list[Any]
-) -> None:
-    providers.errors["a"] = [TimeoutError(), ConnectionRefusedError()]
-    assert await log.run(task(lambda: (fail_over("a", "b"), providers.interrupt())[0])) == "b"
-    assert providers.requests == {"a": 2, "b": 1}
-    assert "is in doubt after an error" in str(warned.pop().message)
-    assert "give the effect a look-up or in_doubt='hold'" in str(warned.pop().message)
-
-
-async def test_a_persons_answer_outranks_a_recorded_refusal(
-    log: EffectLog, providers: Providers, warned: list[Any]
-) -> None:
+async def test_a_persons_answer_outranks_a_recorded_refusal(log: EffectLog, providers: Providers) -> None:
     def pay() -> str:
         with suppress(ConnectionRefusedError):
             return send("a")
+        with suppress(TimeoutError):
+            return send("a")
         return wire()
 
-    providers.errors["a"] = [TimeoutError(), ConnectionRefusedError()]
+    providers.errors["a"] = [ConnectionRefusedError(), TimeoutError()]
     async with log.worker(tasks=[pays := task(pay)]):
         run = await log.enqueue(pays)
         await asked(run)
         await log.resolve(run.id, "send:a", Applied("found"), by="Ada")
         assert (await run.result(), providers.applied) == ("found", [])
-    assert "may have been applied" in str(warned.pop().message)

@@ -8,9 +8,9 @@ from effectlog._core.effects.fail_over_rule import Failure, Step, decide
 
 CASES = {
     # What the attempt did, in order. "a!" is a refusal of a, "a?" another error, and "b" an applied step.
-    # "b<a" began in the handler of a's latest error, and "b<a." in a ``finally`` that this error passed.
+    # "b<a" began in the handler of a's latest error, or in a ``finally`` that this error passed.
     # "~" is beside the body, "=" replayed, and "+" overtaken. A step with a "?" later on is in doubt.
-    # Then the errors that the task has raised, and the effects that are sent again. "*" is with a warning.
+    # Then the errors that the task has raised, and the effects that are sent again.
     "the receipt times out": ("a! b receipt receipt?", "receipt", ""),
     "the receipt is refused": ("a! b<a receipt!", "receipt", "receipt"),
     "the fallback's answer is lost": ("a! b<a b?", "b", ""),
@@ -28,31 +28,41 @@ CASES = {
     "both are down": ("a! b!", "b", "a b"),
     "both are down, and the task raises the first error": ("a! b!", "a", "a b"),
     "both are down, and the task raises its own error": ("a! b!", "", "a b"),
-    "both are down, and an alert says so": ("a! b! alert<b", "b", "a* b*"),
+    "both are down, and an alert says so": ("a! b! alert<b", "b", "a b"),
     "an alert can't be told from a payment": ("a! alert<a b!", "b", "b"),
-    "an alert or a fallback precedes the re-raise": ("a! b<a", "a", "a*"),
-    "a fallback on a thread precedes the re-raise": ("~a! ~b<a", "a", "a*"),
-    "a fallback precedes a later re-raise": ("a! b", "a", "a*"),
+    "an alert or a fallback precedes the re-raise": ("a! b<a", "a", "a"),
+    "a fallback on a thread precedes the re-raise": ("~a! ~b<a", "a", "a"),
+    "a fallback precedes a later re-raise": ("a! b", "a", "a"),
     "the effect's own doubt replaces nothing": ("a! a a?", "a", "a"),
     "a pool goes on while the error passes": ("~a! ~b", "a", "a"),
-    "a loop raises its own error": ("a! b c! d", "", "a* c*"),
-    "a loop raises its first error": ("a! b c! d", "a", "a* c*"),
-    "a loop raises a kept error that is no refusal": ("a? b c! d", "a", "c*"),
+    "a loop raises its own error": ("a! b c! d", "", "a c"),
+    "a loop raises its first error": ("a! b c! d", "a", "a c"),
+    "a loop raises a kept error that is no refusal": ("a? b c! d", "a", "c"),
     "a loop raises its last error, which looks like a receipt's": ("a! b c!", "c", "c"),
     "a loop raises a group": ("a! b c! d", "[a c]", "a c"),
+    "a group has lost answers": ("a a? b c c? d", "[a c]", ""),
+    "a replay raises a group before it has reached the fallback": ("=+a!", "[a]", "a"),
     "a group leaves out a fail-over": ("a! b c! d", "[c]", "c"),
-    "a group has the fallback's lost answer too": ("a! b b?", "[a b]", "a*"),
-    "a lock is released while the error passes": ("a! b! unlock<b.", "b", "a b"),
-    "a context manager falls back": ("a! b<a. receipt!", "receipt", "receipt"),
-    "a task group wraps a fallback's re-raise": ("~a! ~b<a", "[a]", "a*"),
+    "a group has the fallback's lost answer too": ("a! b b?", "[a b]", "a"),
+    "a lock is released while the error passes": ("a! b! unlock<b", "b", "a b"),
+    "a context manager falls back": ("a! b<a receipt!", "receipt", "receipt"),
+    "a task group wraps a fallback's re-raise": ("~a! ~b<a", "[a]", "a"),
     "a sibling fails before the replay has reached the fallback": ("~=+a! ~other?", "other", ""),
-    "new code lets the replayed error pass": ("=+a!", "a", "a*"),
-    "a replay ends in the task's own error": ("=+a!", "", "a*"),
+    "new code lets the replayed error pass": ("=+a!", "a", "a"),
+    "a replay ends in the task's own error": ("=+a!", "", "a"),
     "a replayed refusal precedes a new one": ("=a! b!", "b", "a b"),
     "a replayed error precedes a new refusal that is lifted": ("~=a! ~b!", "a", "a b"),
     "a replayed error precedes a new refusal that stays": ("~=a! ~b! ~c", "a", "a"),
 }
+COLLECTED = {
+    "a loop raises a group": "a c",
+    "a group has lost answers": "a c",
+    "a group leaves out a fail-over": "c",
+    "a group has the fallback's lost answer too": "b",
+}
+"""The effects whose resend doesn't count as another way."""
 WITHOUT_A_TRY = {
+    "a replay raises a group before it has reached the fallback",
     "new code lets the replayed error pass",
     "a replayed error precedes a new refusal that is lifted",
 }
@@ -63,16 +73,16 @@ def test_which_effects_are_sent_again(name: str) -> None:
     history, raised, expected = CASES[name]
     refusals, latest, steps = {}, {}, []
     for at, word in enumerate(history.split()):
-        key, *handlers = word.strip("~=+!?.").split("<")
+        key, *handlers = word.strip("~=+!?").split("<")
         if word[-1] in "!?":
             latest[key] = Failure(at, key, "~" not in word, "=" in word, "+" in word)
             if word[-1] == "!":
                 refusals.setdefault(key, latest[key])
         else:
             handles = [latest[one].at for one in handlers]
-            cleans_up = handles[0] if word[-1] == "." else None
-            steps.append(Step(at, key, "~" not in word, handles, cleans_up, f"{key}?" in history.split()))
+            steps.append(Step(at, key, "~" not in word, handles, f"{key}?" in history.split()))
     ending = [latest[key]._replace(grouped="[" in raised) for key in raised.strip("[]").split()]
     decision = decide([*refusals.values()], steps, ending)
-    assert " ".join(key + "*" * (key in decision.risky) for key in decision.resend) == expected
+    assert " ".join(decision.resend) == expected
+    assert " ".join(decision.collected) == COLLECTED.get(name, "")
     assert decision.uses_try == (name not in WITHOUT_A_TRY)

@@ -63,6 +63,7 @@ def _record(asked: MarkRow, answer: MarkRow | None, *, open_still: bool) -> Ques
         by=None if answer is None else answer.by,
         reason=None if answer is None else verdict_of(answer).reason,
         answered_at=None if answer is None else utc(answer.at),
+        missed=question.missed,
     )
 
 

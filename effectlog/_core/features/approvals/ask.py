@@ -8,7 +8,10 @@ from __future__ import annotations
 
 from functools import partial
 
+from msgspec.structs import replace
+
 from effectlog._base.model import MarkKind
+from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stop import Unable
 from effectlog._core.attempt.writes import stopped_by
 from effectlog._core.effects.call_state import CallState
@@ -19,20 +22,20 @@ from effectlog._core.effects.waits import store_now
 from effectlog._core.features.approvals.declared import Asked
 from effectlog._core.keys import OtherSecretError, fingerprints
 from effectlog.codec import fingerprint
-from effectlog.errors import EffectConflict, EffectRejected, StoreError
+from effectlog.errors import EffectConflict, EffectHeld, EffectRejected, StoreError
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, Question
 from effectlog.store.rules.approvals import SHOWN, differing, newest, question_of, verdict_of
 
 
-async def ask_first(call: CallState) -> None:
-    """Make sure that a person has approved the call, if approval is required.
+async def ask_first(call: CallState, missed: str | None = None) -> None:
+    """Make sure that a person has approved the call, if it declares that or has ``missed`` earlier steps.
 
     Raises EffectHeld if no answer arrives in time, and EffectRejected if the call is rejected. Raises
     EffectConflict if the stored question is about a different call with the same key.
     """
     try:
-        call.question = _question(call)
+        call.question = _question(call, missed)
     except OtherSecretError as error:
         call.attempt.refuse(
             Unable(f"effect {call.call.key!r} can't be compared with what was approved: {error}")
@@ -41,7 +44,7 @@ async def ask_first(call: CallState) -> None:
     if call.question is None:
         return
     attempt, key = call.attempt, call.call.key
-    asked = _last_question(call)
+    asked = _last_question(attempt, key)
     if call.effect is not None and call.effect.unsettled:
         if asked is not None and SHOWN in differing(question_of(asked), call.question):
             call.hold("a value that its approval showed has changed since, so it is not sent again")
@@ -80,7 +83,7 @@ def _is_over(call: CallState, asked: MarkRow) -> bool:
 def _raise_refused(call: CallState, question: Question, refused: c.Refused) -> None:
     mark = refused.mark
     if mark is not None and refused.reason is c.Refusal.REJECTED:
-        raise _rejected(call, mark)
+        raise _rejected(call.attempt, call.call.key, f"effect {call.call.key!r}", mark)
     if mark is not None and refused.reason is c.Refusal.CONFLICT:
         raise _conflict(call, differing(question_of(mark), question))
     raise stopped_by(call.attempt, refused)
@@ -93,21 +96,20 @@ def check_unchanged(call: CallState, question: Question) -> None:
         raise _conflict(call, [name for name in now if now[name] != asked.get(name)])
 
 
-def _last_question(call: CallState) -> MarkRow | None:
-    marks = call.attempt.marks.rows
-    return newest(lambda mark_key: marks.get((MarkKind.QUESTION, mark_key)), call.call.key)
+def _last_question(attempt: Attempt, key: str) -> MarkRow | None:
+    return newest(lambda mark_key: attempt.marks.rows.get((MarkKind.QUESTION, mark_key)), key)
 
 
-def _question(call: CallState) -> Question | None:
+def _question(call: CallState, missed: str | None) -> Question | None:
     """Return the call's approval question, or None if no approval is required or was ever requested."""
     spec, arguments = call.spec, call.call.arguments
-    asked, approval = _last_question(call), spec.approval
-    if asked is None and not call.unapproved and (approval is None or not approval.is_needed(arguments)):
+    asked, approval = _last_question(call.attempt, call.call.key), spec.approval
+    if not (asked or missed or call.unapproved or (approval is not None and approval.is_needed(arguments))):
         return None
     prints = _sealed(call, None if asked is None else question_of(asked))
     default = Asked(("Call ", spec.name, "?"), tuple(call.call.fingerprints))
     text, not_shown = default if approval is None else approval.asked(arguments)
-    return Question(
+    question = Question(
         spec.name,
         None if spec.destination is None else named(spec.destination),
         prints,
@@ -115,6 +117,49 @@ def _question(call: CallState) -> Question | None:
         not_shown=not_shown,
         within=None if approval is None else approval.within,
     )
+    return _with_missed(question, asked, f"effect {call.call.key!r}", missed)
+
+
+def _with_missed(question: Question, asked: MarkRow | None, what: str, missed: str | None) -> Question:
+    """Explain that the step takes another way. An approval that didn't know of these steps becomes void."""
+    known = None if asked is None else question_of(asked).missed
+    if (missed := missed or known) is None:
+        return question
+    prints = question.fingerprints | ({} if missed == known else {SHOWN: fingerprint(missed, whole=True)})
+    why = (
+        f"An earlier attempt of this run went on to {missed}.\n"
+        f"This attempt takes another way, and is about to start {what}.\n"
+        "Approve only if both may happen. If you reject, it isn't started, and the task gets an error.\n"
+    )
+    first, *others = question.text
+    return replace(question, fingerprints=prints, text=(why + first, *others), missed=missed)
+
+
+def ask_before_run(attempt: Attempt, key: str, task: str, what: str, missed: str | None) -> None:
+    """Like ``ask_first``, for a run that has ``missed`` earlier steps, or that a person was asked about.
+
+    It doesn't wait for the store, because the caller's own transaction may have the write lock.
+    """
+    asked, prints = _last_question(attempt, key), {}
+    if asked is not None:
+        answer, before = attempt.marks.rows.get((MarkKind.ANSWER, asked.key)), question_of(asked)
+        if answer is not None and not verdict_of(answer).approved:
+            raise _rejected(attempt, key, what, answer)
+        is_void = (MarkKind.VOID, asked.key) in attempt.marks.rows
+        if answer is not None and (missed is None or (missed == before.missed and not is_void)):
+            return
+        prints = before.fingerprints
+    elif missed is None:
+        return
+    attempt.check_open()
+    question = _with_missed(Question(task, None, prints, ("Start it?",)), asked, what, missed)
+    # If this is refused or answered meanwhile, the store doesn't hold the run, and the next attempt goes on.
+    ask = c.Ask(attempt.fence, key, question)
+    attempt.engine.post(ask, until=attempt.lease.until, resolve=lambda *_: None, chain=attempt.chain)
+    attempt.resting.open(key)
+    attempt.resting.questions.add(key)
+    attempt.leave_resting(why := f"{what} waits for an approval")
+    raise EffectHeld(f"run {attempt.run_id}: {why}", effect_key=key)
 
 
 def _sealed(call: CallState, asked: Question | None) -> dict[str, str]:
@@ -132,14 +177,14 @@ def _sealed(call: CallState, asked: Question | None) -> dict[str, str]:
     return sealed
 
 
-def _rejected(call: CallState, answer: MarkRow) -> EffectRejected:
-    verdict, where = verdict_of(answer), f"effect {call.call.key!r} of run {call.attempt.run_id}"
+def _rejected(attempt: Attempt, key: str, step: str, answer: MarkRow) -> EffectRejected:
+    verdict, where = verdict_of(answer), f"{step} of run {attempt.run_id}"
     why = f": {verdict.reason}" if verdict.reason else ""
     what = "was not approved in time" if verdict.expired else f"was rejected by {answer.by}{why}"
     return EffectRejected(
         f"{where} {what}; nothing was sent, and this is final. To send it anyway, start a new run",
-        run_id=call.attempt.run_id,
-        effect_key=call.call.key,
+        run_id=attempt.run_id,
+        effect_key=key,
         by=answer.by,
         reason=verdict.reason,
         expired=verdict.expired,

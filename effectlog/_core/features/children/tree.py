@@ -15,7 +15,7 @@ from effectlog.errors import RunNotFound
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredSummary
-from effectlog.store.rules.undo import is_child
+from effectlog.store.rules.undo import handles_failure, is_child
 
 _PAGE = 500
 
@@ -67,11 +67,6 @@ async def _cancelled(log: RunService, run_id: str, *, force: bool) -> c.RunMoved
         return await log.cancel(run_id, force=force)
     except RunNotFound:  # The run was purged after the search.
         return c.RunMoved(RunState.SUCCEEDED, changed=False)
-
-
-def handles_failure(run: StoredSummary) -> bool:
-    """Whether this run undoes its parent, or ``on_dead=`` created it for its parent's failure."""
-    return (run.idempotency_key or "").startswith(f"dead:{run.parent_id}:")
 
 
 # --- Effects of ``on_dead=`` handlers -----------------------------------------------------------------------

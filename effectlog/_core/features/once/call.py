@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from effectlog._base.error_info import is_final
 from effectlog._base.model import AttemptOutcome, MarkKind, RunState
-from effectlog._base.user_warnings import warn
 from effectlog._core import telemetry
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_loop
@@ -22,6 +21,8 @@ from effectlog._core.context import CallersTransaction, hooks
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.decorators.task import options_of, spec_of
 from effectlog._core.decorators.watcher import current_watcher
+from effectlog._core.effects.divergence import check_run
+from effectlog._core.effects.earlier_steps import run_step
 from effectlog._core.effects.fail_over import note_step
 from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.sync_or_async import Join, Read, run_async, run_blocking
@@ -30,6 +31,7 @@ from effectlog._core.features.once.guest import Take
 from effectlog._core.features.once.marks import fact_key, fact_value, read_fact, undo_fact_key
 from effectlog._core.features.undo.request import undo_of
 from effectlog._core.features.undo.task import undo_task
+from effectlog._core.runs.child_steps import RunExists
 from effectlog._core.runs.enqueue import Enqueuer
 from effectlog._core.runs.run import Run, if_purged, note_replay, note_undo, results_of
 from effectlog._core.runs.run_here import (
@@ -42,7 +44,8 @@ from effectlog._core.runs.run_here import (
 )
 from effectlog._core.runs.service import RunService
 from effectlog._core.telemetry.settings import Traced
-from effectlog.errors import ConfigurationError
+from effectlog._core.worker.unused_work import warn_of_kept_failure
+from effectlog.errors import ConfigurationError, EffectRejected
 from effectlog.store import commands as c
 from effectlog.store.protocol import Store
 from effectlog.store.rows import AttemptRow, MarkRow, RunEnd
@@ -139,6 +142,7 @@ class OnceCall(_ExecutingWait):
                 "would make another run. Write task.once(key, ...), or call the function directly to make "
                 "it part of this run"
             )
+        self._run_key = key
         self._facts = [fact_key(name, key) for name in self._spec.names]
         if attempt.journal.stand_ins:
             attempt.journal.refuse_stand_ins((args, kwargs))
@@ -147,6 +151,7 @@ class OnceCall(_ExecutingWait):
 
     def make(self, *, is_async: bool) -> Any:
         """Return the run's result, or a coroutine that does."""
+        self._is_async = is_async
         if not is_async:
             return run_blocking(self.attempt, self._result())
         coroutine = run_async(self.attempt, self._result)
@@ -157,12 +162,19 @@ class OnceCall(_ExecutingWait):
         self.attempt.body.unawaited.pop(id(self), None)
         self.attempt.body.note_caller()
         self.attempt.check_open()
-        note_step(self.attempt, f"a run of {self._spec.name}")
+        if not self._spec.after_doubt:
+            note_step(self.attempt, f"a run of {self._spec.name}")
+        if (earlier := self.attempt.journal.earlier_steps) is not None:
+            earlier.note_reached(run_step(self._spec.name, self._run_key)[0])
         (end,) = await self.ends()
         if not self._waited:
             note_replay(self._run, self._spec, acted_on=not self.attempt.marks.is_unrecorded(self._run.id))
         await self._await_undo()
         return await loaded(self.attempt, results_of([self._run], [end])[0])
+
+    async def _check_way(self, exists: RunExists | None = None) -> None:
+        if self.attempt.journal.earlier_steps is not None and not self._spec.after_doubt:
+            await check_run(self.attempt, self._spec.name, self._run_key, self._is_async, exists)
 
     async def _await_undo(self) -> None:
         """Wait for the failed run's undo, so that the caller's next step doesn't overtake it."""
@@ -180,10 +192,14 @@ class OnceCall(_ExecutingWait):
 
     async def learn(self, ended: Mapping[str, RunEnd]) -> None:
         """Record the undo's id before the failure, so that the wait for the undo follows without a gap."""
-        if self._spec.undoes and any(end.state is RunState.FAILED for end in ended.values()):
+        failed = any(end.state is RunState.FAILED for end in ended.values())
+        if failed and self._spec.undoes:
             undo = await _FindUndo(self.attempt, self._service, self._run.id)
             if undo is not None:
                 self._remember(undo_fact_key(self._run.id), undo)
+        earlier = self.attempt.journal.earlier_steps
+        if failed and earlier is not None and await _HasDoubt(self.attempt, self._run.id):
+            earlier.note_doubt(run_step(self._spec.name, self._run_key)[0])
         await super().learn(ended)
 
     async def begin(self) -> None:
@@ -193,6 +209,7 @@ class OnceCall(_ExecutingWait):
         if fact is None:
             if (watcher := current_watcher.get()) is not None:
                 await watcher.before_once(self._spec.name, self._facts[0])
+            await self._check_way(RunExists(attempt, self._service, self._spec.names, self._run_key))
             await self._create_or_find()
             if self._found is None:
                 await self._restart()
@@ -200,8 +217,7 @@ class OnceCall(_ExecutingWait):
         # A resumed run only repeats its earlier calls. This attempt's own facts have no time yet.
         previous = _previous(attempt)
         self._waited = bool(fact.at) and previous is not None and previous.outcome in _PARKED
-        # The caller tries again: in a loop, or after the calling run has failed with this run's error.
-        insists = attempt.marks.has_reached(MarkKind.FACT, fact.key)
+        insists = attempt.marks.has_reached(MarkKind.FACT, fact.key)  # A loop of the body tries again.
         attempt.marks.note_reached(MarkKind.FACT, fact.key)
         run_id, fingerprints = read_fact(fact, attempt.runtime.codec)
         command = self._enqueuer.command(*self._call, None, None)
@@ -211,22 +227,11 @@ class OnceCall(_ExecutingWait):
         self.run_ids, self.if_purged = (run_id,), if_purged([self._run])
         await super().begin()
         await self._restart()
-        error = previous and previous.error
-        if self._spec.by_caller and (insists or (error and run_id in error.message + error.traceback)):
-            self._warn_if_kept()
-
-    def _warn_if_kept(self) -> None:
-        attempt, end = self.attempt, self.attempt.marks.end_of(self._run.id)
-        if end is None or end.state is not RunState.FAILED or is_final(end.error):
-            return
-        if attempt.runtime.is_first("kept failure", attempt.task.name, self._spec.name):
-            warn(
-                f"{self.what} in run {attempt.run_id} doesn't restart the failed run {self._run.id}, and raises "
-                "its old error: the calling run has waited for that failure, or has recorded something after "
-                "it, even in concurrent code. Call the task from outside, or from a run with another key",
-                attempt.task.function,
-                **attempt.extra,
-            )
+        end = attempt.marks.end_of(run_id)
+        if self._spec.by_caller and end and end.state is RunState.FAILED and not is_final(end.error):
+            if insists:
+                warn_of_kept_failure(attempt, self.what, self._spec.name, run_id)
+            attempt.errors.kept_failures += ((self.what, self._spec.name, run_id),)
 
     async def _restart(self) -> None:
         """Restart a failed run of ``retry="caller"``, unless the calling run has recorded that failure."""
@@ -239,6 +244,10 @@ class OnceCall(_ExecutingWait):
         if attempt.marks.end_of(run.id) is None:
             self.work(self.run_ids)
             if restart := await _FindRestart(attempt, self._service, run, self._spec):
+                try:
+                    await self._check_way()
+                except EffectRejected:
+                    return  # The task gets the run's earlier error, and so goes its earlier way.
                 attempt.check_open()
                 _, self._guest = await Take(attempt, self._spec, run.id, (restart,), self._callers)
 
@@ -266,7 +275,8 @@ class OnceCall(_ExecutingWait):
         """Record which run it is. After a crash before that, a run key finds the run again."""
         attempt = self.attempt
         data = attempt.runtime.codec.encode(value)
-        post_mark(attempt, c.Mark(attempt.run_id, MarkKind.FACT, key, value=data, fence=attempt.fence))
+        mark = c.Mark(attempt.run_id, MarkKind.FACT, key, value=data, fence=attempt.fence)
+        post_mark(attempt, mark, acts=not self._spec.after_doubt)
         attempt.marks.learn(MarkRow(attempt.run_id, MarkKind.FACT, key, data, 0.0))
         attempt.marks.note_reached(MarkKind.FACT, key)
 
@@ -310,6 +320,15 @@ class _FindUndo(Read["str | None"]):
     async def read(self, store: Store) -> str | None:  # noqa: ARG002 - the service reads it
         found = await undo_of(self.service, self.run_id)
         return None if found is None else found.row.id
+
+
+class _HasDoubt(Read[bool]):
+    run_id: str
+    shielded = True
+
+    async def read(self, store: Store) -> bool:
+        run = await store.summary(self.run_id)
+        return run is not None and bool(run.unsettled)
 
 
 class _TraceJoined(Read[None]):

@@ -56,7 +56,7 @@ class Take(Operation[Taken]):
         attempt, host = self.attempt, self.attempt.host
         if attempt.engine.inherited or host.loop.is_closed():
             raise attempt.engine.closed_error()
-        if self.before:
+        if self.before and not self.task.after_doubt:
             record_failures(attempt)
         taken: Future[Taken] = Future()
         taken.set_running_or_notify_cancel()

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import re
+from collections.abc import Iterable, Iterator
 
 from effectlog._base.model import MarkKind
 from effectlog.codec import Codec
 from effectlog.store.rows import MarkRow
 
 _PREFIX = "effectlog:once:"
+_FACT_KEY = re.compile(rf"{_PREFIX}((?:\\.|[^\\ ])*) (.*)", re.DOTALL)
 _UNDO_PREFIX = "effectlog:undo-of:"
 
 
@@ -33,6 +35,13 @@ def joined_runs(marks: Iterable[MarkRow], codec: Codec) -> set[str]:
     """Return the ids of the runs that a run has joined by ``once``."""
     facts = (mark for mark in marks if mark.kind is MarkKind.FACT and mark.key.startswith(_PREFIX))
     return {read_fact(mark, codec)[0] for mark in facts}
+
+
+def joined_keys(marks: Iterable[MarkRow]) -> Iterator[tuple[str, str, float]]:
+    """Yield the task and the run key of each joined run, and when it was joined."""
+    for mark in marks:
+        if mark.kind is MarkKind.FACT and (found := _FACT_KEY.fullmatch(mark.key)):
+            yield re.sub(r"\\(.)", r"\1", found[1]), found[2], mark.at
 
 
 def undo_fact_key(run_id: str) -> str:

@@ -1,0 +1,82 @@
+"""Decides whether a request takes another way than the run's earlier attempts. Pure.
+
+A step is an effect or another run. Before a request, the attempt must have come past every step that an
+earlier attempt may have applied. Otherwise the request may replace that step, or come too late for it.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_left
+from collections.abc import Sequence
+from itertools import islice
+from typing import NamedTuple
+
+Place = tuple[int, float]
+"""An attempt's number, and a time by the store's clock. The time orders only the steps of one attempt."""
+START: Place = (0, -math.inf)
+MOST_NAMED = 3
+
+
+class Step(NamedTuple):
+    """A step that an earlier attempt may have applied."""
+
+    place: Place
+    key: str
+    name: str
+    """The name of its effect or task."""
+    what: str
+    """Its description, such as ``effect 'refund'``."""
+    minor: bool = False
+    """Whether it counts only as the reaction to another function's error, as a received signal does."""
+
+
+class Intent(NamedTuple):
+    """A request that the attempt is about to make."""
+
+    name: str
+    tried: Place | None = None
+    """The attempt of its latest request and the time of its first, or None for a new step."""
+    followed: bool = False
+    """Whether the task has gone on to another step after its error."""
+    excused: int = 0
+    """The steps up to this attempt were reported already, or the task has asked for this resend."""
+
+    # The next three suggest that the missed steps are a batch's other items. None of them is proof.
+    concurrent: bool = False
+    """Whether other work of the attempt may be waiting for this call, as for its place in a pool."""
+    resumed_at: Place = START
+    """The latest step that the body has tried again. A loop may skip the finished items before it."""
+    in_batch: bool = False
+    """Whether the task has collected errors, and raised them as a group."""
+
+
+def missed_steps(intent: Intent, ahead: Sequence[Step], *, strict: bool) -> list[Step]:
+    """Return the first steps that the request would overtake: one more than a message names, at most.
+
+    ``ahead`` has the steps that the attempt hasn't come past, in order. ``strict`` takes no guess for proof.
+    """
+    if not strict and _seems_independent(intent, ahead):
+        return []
+    if intent.tried is None:
+        return _since(START if strict else intent.resumed_at, intent, ahead)
+    # What preceded a request can't be a reaction to it, and was checked before that request.
+    later = _since(intent.tried, intent, ahead)
+    if intent.followed and not later:  # The clock may have been set back in between.
+        return _since((intent.tried[0], -math.inf), intent, ahead)
+    return later
+
+
+def _seems_independent(intent: Intent, ahead: Sequence[Step]) -> bool:
+    if intent.concurrent and not intent.followed:
+        return True
+    # A retried item goes on to a step that later items have taken too.
+    return intent.in_batch and intent.tried is None and any(step.name == intent.name for step in ahead)
+
+
+def _since(place: Place, intent: Intent, ahead: Sequence[Step]) -> list[Step]:
+    first = bisect_left(ahead, max(place, (intent.excused + 1, -math.inf)), key=lambda step: step.place)
+    counted = (
+        step for step in ahead[first:] if not step.minor or (intent.followed and step.name != intent.name)
+    )
+    return list(islice(counted, MOST_NAMED + 1))

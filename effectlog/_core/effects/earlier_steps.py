@@ -1,0 +1,204 @@
+"""Finds the steps of a run's earlier attempts, and follows how far this attempt has come past them.
+
+The steps are read from the journal and from the run's children, so a first attempt need not record them.
+Marks add what those records can't say. They have the kind ``DOUBT``, which earlier builds ignore.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from functools import cache
+from typing import Any, Literal
+
+from effectlog._base.model import MAIL, MarkKind, RunState
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.stop import Unable
+from effectlog._core.decorators.registry import is_alert, registered
+from effectlog._core.effects.divergence_rule import START, Intent, Place, Step
+from effectlog._core.features.once.marks import joined_keys
+from effectlog.errors import StoreError
+from effectlog.store import commands as c
+from effectlog.store.protocol import RunFilter, Store
+from effectlog.store.rows import MarkRow, StoredSummary
+from effectlog.store.rules.undo import handles_failure, happened
+
+# --- The marks ----------------------------------------------------------------------------------------------
+
+Event = Literal["followed", "collected", "diverged", "inside"]
+"""A mark's key is ``way/EVENT/ATTEMPT/KEY``.
+
+- followed: the task went on after the effect's error. ``by`` is set if it did so in that error's handler.
+- collected: the task raised the effect's error in a group, in order to get it sent again.
+- diverged: the step went ahead on another way. ``evidence`` has what it missed.
+- inside: an effect's function created the runs in ``evidence``. A replay skips them with that function.
+"""
+
+
+def way_mark(
+    attempt: Attempt, event: Event, key: str, *, by: str | None = None, evidence: str | None = None
+) -> c.Mark:
+    name = f"way/{event}/{attempt.fence.attempt}/{key}"
+    return c.Mark(attempt.run_id, MarkKind.DOUBT, name, by=by, evidence=evidence, fence=attempt.fence)
+
+
+def way_marks(marks: Iterable[MarkRow], event: Event) -> Iterator[tuple[str, int, MarkRow]]:
+    """Yield each mark of this event, with its step's key and its attempt."""
+    for mark in marks:
+        if mark.kind is MarkKind.DOUBT and mark.key.startswith(f"way/{event}/"):
+            _, _, number, key = mark.key.split("/", 3)
+            yield key, int(number), mark
+
+
+def run_step(task: str, key: str | None) -> tuple[str, str]:
+    """Return the key and the description of the step that starts a run."""
+    return f"run:{task} {key}", f"task {task} with key {key!r}"
+
+
+def signal_step(key: str) -> str:
+    return f"signal {key!r}"
+
+
+# --- The steps ----------------------------------------------------------------------------------------------
+
+_ALL = 2**31 - 1
+
+
+async def load_earlier_steps(attempt: Attempt) -> None:
+    """Prepare a later attempt, before its body begins. If the store can't be read, the attempt stops."""
+    try:
+        children = await attempt.engine.read(_read_children(attempt.engine.store, attempt.run_id))
+    except StoreError as error:
+        attempt.refuse(Unable(f"the runs that earlier attempts have started could not be read: {error}"))
+    else:
+        attempt.journal.earlier_steps = EarlierSteps(attempt, children)
+
+
+async def _read_children(store: Store, run_id: str) -> list[tuple[StoredSummary, bool]]:
+    """Return the runs that this run has created, each with whether it has or may yet have an effect."""
+    children = []
+    for run in await store.find(RunFilter(parent_id=run_id, limit=_ALL)):
+        gave_up = run.row.state in (RunState.FAILED, RunState.CANCELLED)
+        acted = not gave_up or run.completed or run.unsettled
+        children.append((run, bool(acted or await store.find(RunFilter(parent_id=run.row.id, limit=1)))))
+    return children
+
+
+class EarlierSteps:
+    """What a later attempt knows of the earlier ones. Calls use it on their callers' threads."""
+
+    def __init__(self, attempt: Attempt, children: list[tuple[StoredSummary, bool]]) -> None:
+        marks = attempt.run.marks
+        self._attempt = attempt
+        self._starts = sorted(one.started_at for one in attempt.run.attempts[:-1])
+        self._followed = {key for key, _, _ in way_marks(marks, "followed")}
+        collected = [(key, number) for key, number, _ in way_marks(marks, "collected")]
+        diverged = [(key, number - 1) for key, number, _ in way_marks(marks, "diverged")]
+        self._in_batch, self._excused = bool(collected), dict(sorted(collected + diverged))
+        self._reported = max((number for _, number in diverged), default=0)
+        """The steps up to this attempt concern no new step, because the run has taken another way since."""
+        self.runs: dict[str, Place] = {}
+        """When each of the task's runs was started, by its step's key."""
+        self._unanswered: dict[str, Step] = {}
+        """The steps in doubt at which an earlier attempt has ended."""
+        self._lock = threading.Lock()
+        self._ahead = _in_order([*self._effects(), *self._runs(children), *self._signals()])
+        self.resumed_at = START
+        self._stalled_at: float | None = None
+        self.waiting: list[asyncio.Task[Any] | None] = []
+        """The callers that are waiting for concurrent work to catch up."""
+
+    def _effects(self) -> Iterator[Step]:
+        alerts = {name: is_alert(name) for name in {effect.name for effect in self._attempt.run.effects}}
+        strict = self._attempt.task.holds_divergence
+        for effect in self._attempt.run.effects:
+            if alerts[effect.name] or not (effect.unsettled or happened(effect)):
+                continue
+            # Django's mail can declare none of the cures, and a deploy may have removed an effect.
+            minor = effect.name == MAIL or (alerts[effect.name] is None and not strict)
+            place = effect.attempt, effect.finished_at or effect.started_at
+            yield (step := Step(place, effect.key, effect.name, f"effect {effect.key!r}", minor))
+            if effect.unsettled and effect.key not in self._followed:
+                self._unanswered[effect.key] = step
+
+    def _runs(self, children: list[tuple[StoredSummary, bool]]) -> Iterator[Step]:
+        attempt, tasks = self._attempt, cache(registered)
+        marks = way_marks(attempt.run.marks, "inside")
+        inside = {run_id for _, _, mark in marks for run_id in (mark.evidence or "").split()}
+
+        def step_of(task: str, run_key: str | None, at: float) -> Step:
+            name = tasks()[task].name if task in tasks() else task  # The stored name may be an alias by now.
+            key, what = run_step(name, run_key)
+            self.runs[key] = self._place(at)
+            return Step(self.runs[key], key, name, what)
+
+        # ``once`` may have joined a run that another caller had created.
+        steps = _in_order(step_of(*joined) for joined in joined_keys(attempt.run.marks))
+        for run, acted in children:
+            if run.row.id in inside or handles_failure(run):
+                continue
+            step = step_of(run.row.task, run.idempotency_key, run.created_at)
+            steps[step.key] = step
+            if not acted:
+                del steps[step.key]
+            elif run.unsettled and (MarkKind.RESULT, run.row.id) not in attempt.marks.rows:
+                self._unanswered[step.key] = step
+        for step in steps.values():
+            if step.name in tasks() and tasks()[step.name].after_doubt:
+                self._unanswered.pop(step.key, None)
+            else:
+                yield step
+
+    def _signals(self) -> Iterator[Step]:
+        for mark in self._attempt.run.marks:
+            if mark.kind is MarkKind.SIGNAL:  # It may have arrived before any attempt waited for it.
+                yield Step(self._place(mark.at), what := signal_step(mark.key), "", what, minor=True)
+
+    def _place(self, at: float) -> Place:
+        """Place a record that doesn't name its attempt."""
+        return max(1, bisect_right(self._starts, at)), at
+
+    # --- this attempt's progress ---------------------------------------------------------------
+
+    def ahead(self) -> list[Step]:
+        """Return the steps that this attempt hasn't come past, in order."""
+        with self._lock:
+            return list(self._ahead.values())
+
+    def is_ahead(self, key: str) -> bool:
+        return key in self._ahead
+
+    def note_reached(self, key: str) -> None:
+        with self._lock:
+            if self._ahead.pop(key, None) is not None:
+                self._stalled_at = None
+
+    def stalled_for(self) -> float:
+        """Return the seconds for which calls have waited in vain for another step to be reached."""
+        now = time.monotonic()
+        since = self._stalled_at = self._stalled_at or now
+        return now - since
+
+    def note_doubt(self, key: str) -> None:
+        """Note an error that leaves the step in doubt.
+
+        If an earlier attempt has ended at this step, the task has never gone on without it: it stays ahead.
+        """
+        if (step := self._unanswered.get(key)) is not None:
+            with self._lock:
+                self._ahead = _in_order([*self._ahead.values(), step])
+
+    def note_reported(self, key: str) -> None:
+        self._reported = self._excused[key] = self._attempt.fence.attempt - 1
+
+    def intent(self, key: str, name: str, tried: Place | None) -> Intent:
+        excused = self._reported if tried is None else self._excused.get(key, 0)
+        followed = key in self._followed
+        return Intent(name, tried, followed, excused, resumed_at=self.resumed_at, in_batch=self._in_batch)
+
+
+def _in_order(steps: Iterable[Step]) -> dict[str, Step]:
+    return {step.key: step for step in sorted(steps)}

@@ -1,0 +1,81 @@
+"""Keeps the error of an unanswered request, and raises it in place of a resend's refusal.
+
+A refused resend says nothing about the earlier request. A caller that took it for "not sent" would fail over,
+and pay twice. The marks have the kind ``DOUBT``, which earlier builds ignore.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from effectlog._base.model import ErrorInfo, MarkKind
+from effectlog._core.attempt.writes import post_mark
+from effectlog._core.clients.failures import GROUPS, groups_of
+from effectlog._core.clients.read_errors import REFUSAL
+from effectlog._core.effects.call_state import CallState
+from effectlog._core.effects.error_fields import CAUSE, as_raised, stored_fields
+from effectlog.errors import CodecUnavailable
+from effectlog.store import commands as c
+from effectlog.store.rows import MarkRow
+
+_LOST = "lost"
+"""The mark ``lost/EFFECT_KEY`` has the effect's first error that left a request unanswered."""
+_UNSENT = "unsent"
+"""The mark ``unsent/N/EFFECT_KEY`` says that after N requests, only undeclared refusals cause the doubt."""
+
+
+def follows_lost_answer(state: CallState) -> bool:
+    """Whether an earlier request than the one in flight may have reached the destination."""
+    effect = state.effect
+    if effect is None or effect.open_requests <= 1 or state.spec.transactional:
+        return False
+    return _mark(state, f"{_UNSENT}/{effect.requests - 1}") is None
+
+
+def for_caller(state: CallState, error: BaseException, *, refused: bool, after_lost: bool) -> BaseException:
+    """Return what the caller gets for this error, whose outcome has been submitted."""
+    effect = state.effect
+    if effect is None or not effect.unsettled or state.spec.transactional:
+        return error
+    if refused and after_lost:
+        state.not_applied, lost = False, earlier_error(state)
+        vars(lost)[REFUSAL] = error  # Not as its cause, which handlers take for proof too.
+        return lost
+    # Under the other policies, only a rejected divergence makes use of an earlier error.
+    if isinstance(error, Exception) and (not state.binds or state.attempt.task.holds_divergence):
+        with suppress(CodecUnavailable):
+            _keep(state, f"{_UNSENT}/{effect.requests}" if refused else _LOST, error)
+    return error
+
+
+def earlier_error(
+    state: CallState, fields: bytes | None = None, latest: ErrorInfo | None = None
+) -> BaseException:
+    """Rebuild an earlier request's error from these ``fields``, from a mark, or from the ``latest`` text.
+
+    A request that a crash or a cancellation has cut off had no error, so it gets a TimeoutError.
+    """
+    attempt, key = state.attempt, state.call.key
+    mark = _mark(state, f"{_UNSENT}/{attempt.journal[key].requests}") or _mark(state, _LOST)
+    if latest is None or not latest.type or latest.type.endswith(".CancelledError"):
+        problem = f"effect {key!r} of run {attempt.run_id} got no answer, and may have been applied"
+        latest = ErrorInfo("TimeoutError", problem)
+    return as_raised(fields or (mark.value if mark else None), attempt.runtime.codec, latest)
+
+
+def encoded(state: CallState, error: BaseException) -> bytes | None:
+    """Encode an error that a later attempt may raise again."""
+    runtime, more = state.attempt.runtime, {CAUSE: error.__cause__, GROUPS: groups_of(error)}
+    return stored_fields(error, runtime.codec, runtime.max_value_bytes, more)
+
+
+def _mark(state: CallState, name: str) -> MarkRow | None:
+    return state.attempt.marks.rows.get((MarkKind.DOUBT, f"{name}/{state.call.key}"))
+
+
+def _keep(state: CallState, name: str, error: Exception) -> None:
+    attempt = state.attempt
+    if _mark(state, name) is None and not attempt.lost:
+        mark = attempt.run_id, MarkKind.DOUBT, f"{name}/{state.call.key}", encoded(state, error)
+        attempt.marks.learn(MarkRow(*mark, 0.0))
+        post_mark(attempt, c.Mark(*mark, fence=attempt.fence))
