@@ -186,7 +186,7 @@ def judge(fault: str, runs: Runs, calls: Calls, expected: Runs) -> CrashResult:
         for effect in record.effects:
             own = label(name, effect.key)
             counts[own] = calls.count(own)
-            problems += _sent_twice(_effect(name, effect.key), counts[own], calls.specs.get(own))
+            problems += _sent_twice(_effect(name, effect.key), own, calls)
     problems += unfinished(runs, calls, expected)
     for name, record in runs.items():
         if undo_name(name) in runs:
@@ -310,11 +310,13 @@ def _accepted(returned: int, spec: EffectSpec | None, keyed: bool) -> int:
     return min(returned, 1) if deduplicates else returned
 
 
-def _sent_twice(effect: str, count: EffectCount, spec: EffectSpec | None) -> list[str]:
+def _sent_twice(effect: str, own: str, calls: Calls) -> list[str]:
+    count, spec = calls.count(own), calls.specs.get(own)
     if spec is None:
         return []
     if count.accepted <= 1:
-        if count.requests > 1 and spec.policy is not Policy.RESEND and spec.look_up is None:
+        # A refused request may be sent again, so only those that have arrived count.
+        if calls.accepted[own] > 1 and spec.policy is not Policy.RESEND and spec.look_up is None:
             return [f"{effect} declares in_doubt='hold' and was requested {count.requests} times"]
         return []
     if spec.declared_doubt and spec.policy is Policy.RESEND:
