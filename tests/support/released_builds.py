@@ -21,12 +21,13 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-FIRST, SECOND, THIRD, FOURTH = "647e976", "6eef58e", "23a7a89", "5665f57"
+FIRST, SECOND, THIRD, FOURTH, FIFTH = "647e976", "6eef58e", "23a7a89", "5665f57", "30e28e9"
 _WHOLE_NAMES = {
     FIRST: "647e976c0052dd5a395631408ede764be420d868",
     SECOND: "6eef58e855eda220bf7c4b92f63bb7296bc7c8c3",
     THIRD: "23a7a89a9b56c2e58dfbd4626b10f24f79bf8498",
     FOURTH: "5665f57c150191385ef917a33e1ac1c0e8875498",
+    FIFTH: "30e28e9251cde58b3b96931c3f675fbe73a0a245",
 }
 _AIOSQLITE = "0.22.1"
 """What the first two builds work with: they reach into its connections."""

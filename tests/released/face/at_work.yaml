@@ -61,8 +61,8 @@ commands:
     object: [purged]
     status: 0
   questions:
-    list: [answer, answered_at, asked_at, by, destination, effect, effect_key, expires_at, id, not_shown, number,
-      open, parts, place, reason, run_id, text]
+    list: [answer, answered_at, asked_at, by, destination, effect, effect_key, expires_at, id, missed, not_shown,
+      number, open, parts, place, reason, run_id, text]
     status: 0
   reconcile:
     object: [applied, left.because, left.effect, left.run, not_applied, plan, recorded, understood, unknown, warnings]
@@ -93,9 +93,9 @@ commands:
       effects.state, error.message, error.traceback, error.type, finished_at, id, idempotency_key, marks.at, marks.by,
       marks.evidence, marks.key, marks.kind, marks.value, parent_id, questions.answer, questions.answered_at, questions.asked_at,
       questions.by, questions.destination, questions.effect, questions.effect_key, questions.expires_at, questions.id,
-      questions.not_shown, questions.number, questions.open, questions.parts, questions.place, questions.reason,
-      questions.run_id, questions.text, result, state, task, waiting.key, waiting.kind, waiting.run_ids, waiting.since,
-      waiting.until]
+      questions.missed, questions.not_shown, questions.number, questions.open, questions.parts, questions.place,
+      questions.reason, questions.run_id, questions.text, result, state, task, waiting.key, waiting.kind, waiting.run_ids,
+      waiting.since, waiting.until]
     status: 0
   runs, no such option:
     status: 2

@@ -186,8 +186,8 @@ effectlog.NotInDoubt:
   values: [effect_key, reason, resolved_by, run_id, state]
 effectlog.QuestionRecord:
   is: [dataclass]
-  values: [answer, answered_at, asked_at, by, destination, effect, effect_key, expires_at, id, not_shown, number,
-    open, parts, place, reason, run_id, text]
+  values: [answer, answered_at, asked_at, by, destination, effect, effect_key, expires_at, id, missed, not_shown,
+    number, open, parts, place, reason, run_id, text]
 effectlog.Rate:
   is: [dataclass]
   made: (count, per, *, burst=-1, name=None)
@@ -443,7 +443,7 @@ effectlog.django.testing.run_tasks: (timeout=60)
 effectlog.django.testing.temporary_log: (store=None)
 effectlog.durable_task: (function=None, /, *, key=None, name=None, aliases=(), on=None, retry=None, timeout=None,
   concurrency=None, concurrency_key=None, concurrency_per_key=1, fair_key=None, priority=0, queue=None, on_dead=None,
-  on_failure=None, every=None, timezone=None, missed=None, overlap=None)
+  on_failure=None, on_divergence='warn', every=None, timezone=None, missed=None, overlap=None)
 effectlog.effect: (key, *, name=None, destination=None, in_doubt=None, lookup_budget=300.0, retry=None, timeout=None,
   not_applied=(), final=(), ignore=(), transactional=False, approval=None, approval_if=None, approval_within=None,
   undo=None, own_key=False, after_doubt=False)

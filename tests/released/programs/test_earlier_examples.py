@@ -12,7 +12,17 @@ from functools import cache
 from pathlib import Path
 
 import pytest
-from support.released_builds import FIRST, FOURTH, ROOT, SECOND, THIRD, environment_of, failed_tests, laid_out
+from support.released_builds import (
+    FIFTH,
+    FIRST,
+    FOURTH,
+    ROOT,
+    SECOND,
+    THIRD,
+    environment_of,
+    failed_tests,
+    laid_out,
+)
 from support.snippets import run_snippet, snippets
 
 from effectlog import ConfigurationError, EffectLog, durable_task, effect
@@ -33,6 +43,8 @@ PAGES = [
     (THIRD, "docs"),
     (FOURTH, "README.md"),
     (FOURTH, "docs"),
+    (FIFTH, "README.md"),
+    (FIFTH, "docs"),
 ]
 """Every page of them that shows a program, or the folder of those pages."""
 PROMISES = [

@@ -1,0 +1,157 @@
+"""Danger: a refused resend looks like "not sent", so the task fails over although the provider has paid."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+import sys
+import threading
+from pathlib import Path
+from typing import Any
+
+import pytest
+from support.on_each_store import log, reached, store
+from support.providers import Providers, current, providers, task
+
+from effectlog import EffectLog, EffectLogWarning, Retry, RunFailed, effect
+from effectlog.clients.failures import NOT_SENT
+
+__all__ = ["log", "providers", "store"]
+
+DECLARED = pytest.mark.parametrize("declared", ["not_applied", "final", ""])
+
+
+def charging(declared: str, errors: Any = ConnectionRefusedError, **options: Any) -> Any:
+    @effect(key="charge:{name}", in_doubt="resend", **({declared: errors} if declared else {}), **options)
+    def charge(name: str) -> str:
+        return current.request(name)
+
+    return charge
+
+
+def failing_over(charge: Any, caught: Any = ConnectionRefusedError) -> Any:
+    def pay() -> str:
+        try:
+            return charge("a")
+        except caught:
+            return charge("b")
+
+    return task(pay, "caller", key="order")
+
+
+@DECLARED
+@pytest.mark.parametrize("stacked", [False, True])
+def test_the_caller_gets_the_unanswered_requests_error(
+    store: str, providers: Providers, declared: str, stacked: bool
+) -> None:
+    charge = charging(declared)
+    pay = failing_over(task(charge, "caller", key="{name}") if stacked else charge)
+    providers.errors["a"] = [ConnectionResetError(104, "lost")]
+    providers.down("a", "a")
+    with EffectLog(store):
+        for _ in range(3):
+            with pytest.raises(ConnectionResetError, match="lost") as raised:
+                pay()
+            assert (raised.value.errno, raised.value.__cause__) == (104, None)
+        assert (pay(), providers.requests) == ("a", {"a": 4})
+
+
+async def test_an_effects_own_retry_ends_with_that_error_too(log: EffectLog, providers: Providers) -> None:
+    providers.errors["a"] = [ConnectionResetError(), ConnectionRefusedError()]
+    with pytest.raises(RunFailed, match="ConnectionResetError"):
+        await log.run(failing_over(charging("not_applied", retry=Retry(max_attempts=2, delay=0))))
+    assert providers.requests == {"a": 2}
+
+
+async def test_undeclared_refusals_alone_stay_what_they_are(log: EffectLog, providers: Providers) -> None:
+    pay = task(charging(""), "caller", key="{name}")
+    providers.errors["a"] = [ConnectionRefusedError(f"number {number}") for number in range(3)]
+    for number in range(3):
+        with pytest.raises(RunFailed, match=f"ConnectionRefusedError: number {number}"):
+            await log.run(pay, "a")
+
+
+async def test_the_refusals_delay_still_counts(log: EffectLog, providers: Providers) -> None:
+    providers.errors["a"] = [TimeoutError(), refusal := ConnectionRefusedError()]
+    refusal.retry_after = 3600
+    async with log.worker(tasks=[pay := task(charging("not_applied"))]):
+        run = await log.enqueue(pay, "a")
+        while len((record := await reached(run, "pending")).attempts) < 2:
+            pass
+    assert record.error.type == "TimeoutError"
+    assert (record.due_at - record.created_at).total_seconds() >= 3600
+
+
+class Answered(Exception):
+    def __init__(self, status: int) -> None:
+        self.status_code = status
+
+
+async def test_only_an_answer_about_the_operation_is_final(log: EffectLog, providers: Providers) -> None:
+    pay = failing_over(charging("final", Answered), Answered)
+    providers.errors["a"] = [TimeoutError(), Answered(503), Answered(429), Answered(402)]
+    for _ in range(3):
+        with pytest.raises(RunFailed, match="TimeoutError"):
+            await log.run(pay)
+    with pytest.warns(EffectLogWarning, match="an earlier request got no answer"):
+        assert await log.run(pay) == "b"
+
+
+KILLED = """
+import os, sys
+from effectlog import EffectLog, durable_task, effect
+
+store, declared, stage = sys.argv[1:]
+
+@durable_task(key="{name}", retry="caller")
+@effect(key="charge", in_doubt="resend", **({declared: ConnectionRefusedError} if declared else {}))
+def charge(name):
+    if stage == "down":
+        raise ConnectionRefusedError
+    os.kill(os.getpid(), 9)
+
+with EffectLog(store):
+    try:
+        charge("a")
+    except OSError as error:
+        print(type(error).__name__)
+"""
+
+
+@DECLARED
+@pytest.mark.slow
+def test_after_a_kill_it_is_a_timeout(tmp_path: Path, declared: str) -> None:
+    (script := tmp_path / "shop.py").write_text(KILLED, encoding="utf-8")
+    stages = ["kill", "down"] if declared else ["down", "kill", "down"]
+    for stage in stages:
+        command = [sys.executable, script, tmp_path / "shop.db", declared, stage]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.stdout == "TimeoutError\n"
+
+
+@DECLARED
+@pytest.mark.framework
+def test_a_real_server_that_dies_in_a_request_causes_no_fail_over(tmp_path: Path, declared: str) -> None:
+    import httpx
+
+    def serve_once() -> None:
+        with server:
+            connection, _ = server.accept()
+        with connection:
+            connection.recv(4096)
+
+    @effect(key="charge:{name}", in_doubt="resend", **({declared: NOT_SENT} if declared else {}))
+    def charge(name: str) -> None:
+        asked.append(name)
+        httpx.post(url, trust_env=False)
+
+    server, asked = socket.create_server(("127.0.0.1", 0)), []
+    url, pay = f"http://127.0.0.1:{server.getsockname()[1]}/pay", failing_over(charge, httpx.ConnectError)
+    (thread := threading.Thread(target=serve_once)).start()
+    with EffectLog(tmp_path / "shop.db"):
+        for _ in range(2):
+            with pytest.raises(httpx.RemoteProtocolError) as raised:
+                pay()
+            assert raised.value.request.url == url
+    thread.join()
+    assert asked == ["a", "a"]
