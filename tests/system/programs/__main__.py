@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from system.programs.drawing import draw
-from system.programs.driver import Driver
+from system.programs.driver import PATIENCE, Driver
 from system.programs.history import Event
 from system.programs.operating import Mode
 from system.programs.oracle import FAULTS, Verdict, judge
@@ -46,6 +46,7 @@ def parse() -> argparse.Namespace:
     add("--show", action="store_true", help="print each program and its history")
     add("--shrink", action="store_true", help="like --show, for the smallest program with the same verdict")
     add("--until", type=Verdict, choices=list(Verdict), help="stop at the first program with this verdict")
+    add("--patience", type=int, default=PATIENCE, help="seconds that a program may make no progress")
     add("--sabotage", choices=list(SABOTAGES))
     add("--report", type=Path, help="write each program's verdict, source and history to this JSON file")
     return parser.parse_args()
@@ -60,10 +61,17 @@ def named_programs(words: list[str]) -> Iterator[tuple[str, Program]]:
             yield from ((str(seed), draw(seed)) for seed in seeds)
 
 
+def has_room_in_memory() -> bool:
+    if not os.access("/dev/shm", os.W_OK):
+        return False
+    found = os.statvfs("/dev/shm")
+    return not found.f_flag & os.ST_NOEXEC and found.f_bavail * found.f_frsize > 2**30
+
+
 def start_postgres(stack: ExitStack) -> str:
     from support.postgres_server import Server, copied_database
 
-    server = Server(fsync="off").start()  # Only its clients are killed.
+    server = Server().start()
     stack.callback(server.stop)
     return stack.enter_context(copied_database(server.url))
 
@@ -107,12 +115,12 @@ def main() -> int:
     options = parse()
     programs = dict(named_programs(options.programs))
     trials = {}
-    if os.access("/dev/shm", os.W_OK) and options.store == "sqlite":
+    if has_room_in_memory():
         os.environ.setdefault("TMPDIR", "/dev/shm")  # Waiting for a disk would take most of the time.
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="effectlog-programs-")))
         postgres = start_postgres(stack) if options.store == "postgres" else None
-        driver = Driver(folder, options.mode, postgres, options.sabotage)
+        driver = Driver(folder, options.mode, postgres, options.sabotage, options.patience)
         driver.warm_up()
         pool = ProcessPoolExecutor(options.jobs, multiprocessing.get_context("fork"))
         stack.callback(pool.shutdown, cancel_futures=True)

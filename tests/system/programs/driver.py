@@ -31,7 +31,7 @@ from effectlog import EffectLog
 from effectlog._core.effects import doubt_policy
 
 PATIENCE = 45
-"""Seconds without an event, after which a program never finishes. A lease expires sooner."""
+"""Seconds without progress, after which a program never finishes. A lease expires sooner."""
 MOST_EVENTS = 1000
 """A program with more goes round in circles."""
 ENDS = (Kind.RETURNED, Kind.FAILED)
@@ -57,6 +57,7 @@ class Driver:
     postgres: str | None = None
     """The URL of a database to copy for each program. Without it, the store is SQLite."""
     sabotage: str | None = None
+    patience: int = PATIENCE
 
     def warm_up(self) -> None:
         """Do once what each process would repeat: make the tables, and import what effectlog imports late."""
@@ -99,7 +100,7 @@ class Driver:
 
     def supervise(self, program: Program, history: History, store: str, *, processes: int) -> None:
         running = dict(self.fork(program, history, store) for _ in range(processes))
-        seen = silent_seconds = 0
+        seen = idle_seconds = 0
         try:
             while running:
                 ended, _, _ = select.select(list(running), [], [], 1)
@@ -109,11 +110,11 @@ class Driver:
                         running.update([self.fork(program, history, store)])
                     elif status:
                         raise Stuck(f"its process exited with status {status}")
-                before, seen = seen, len(history.read())
-                silent_seconds = silent_seconds + 1 if seen == before else 0
-                if silent_seconds > PATIENCE:
-                    raise Stuck("nothing happens")
-                if seen > MOST_EVENTS:
+                before, seen = seen, history.progress()
+                idle_seconds = idle_seconds + 1 if seen == before else 0
+                if idle_seconds > self.patience:
+                    raise Stuck("it makes no progress")
+                if len(history.read()) > MOST_EVENTS:
                     raise Stuck("it goes round in circles")
         finally:
             for pipe, pid in running.items():

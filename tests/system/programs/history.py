@@ -9,6 +9,8 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from system.programs.tree import Answer
+
 
 class Kind(StrEnum):
     ATTEMPT = "attempt"
@@ -50,6 +52,11 @@ class History:
         *lines, _unfinished = self.path.read_bytes().split(b"\n")
         events = map(Event._make, json.loads(b"[" + b",".join(lines) + b"]"))
         return [event for event in events if kind in (None, event.kind)]
+
+    def progress(self) -> int:
+        """Count the faults met and the operations applied. A run that goes round in circles adds neither."""
+        faults = [event for event in self.read(Kind.ANSWER) if event.detail != Answer.OK]
+        return len(faults) + len({event.name for event in self.read(Kind.APPLIED)})
 
     @contextmanager
     def locked(self) -> Iterator[None]:

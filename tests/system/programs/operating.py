@@ -12,7 +12,7 @@ from types import ModuleType
 
 from system.programs.helpers import truth_about
 from system.programs.history import Event, Kind
-from system.programs.tree import Answer, Enqueue, Program, Signal, Task, find
+from system.programs.tree import Enqueue, Program, Signal, Task, find
 from system.programs.world import World
 
 from effectlog import (
@@ -28,7 +28,7 @@ from effectlog import (
 
 POLL = 0.03
 FRUITLESS_RETRIES = 2
-"""The operator gives up after this many retries in a row that met no fault and applied nothing."""
+"""The operator gives up after this many retries in a row without progress."""
 
 
 class Mode(StrEnum):
@@ -143,8 +143,7 @@ class Operator:
 
     def retry(self, main: RunSummary) -> bool:
         """Prepare another round for the failed run. Return False to give up."""
-        faults = [event for event in self.history.read(Kind.ANSWER) if event.detail != Answer.OK]
-        progress = len(faults) + len(self.history.read(Kind.APPLIED))
+        progress = self.history.progress()
         if self.progress_at_failures.count(progress) == FRUITLESS_RETRIES:
             return False
         self.progress_at_failures.append(progress)

@@ -46,7 +46,7 @@ def single_ways(program: Program, events: list[Event]) -> list[Way]:
     evaluation = Evaluation(events)
     applied = evaluation.applied_at.keys() - {send.name for send in find(program, Send) if send.alert}
     ways = evaluation.node(program.main, cut=False)
-    return [way for way in ways if way.applied == applied and Flaw.BEHIND_CLEAN_UP not in way.flaws]
+    return [way for way in ways if way.applied == applied and Flaw.IMPOSSIBLE not in way.flaws]
 
 
 def before_second_way(program: Program, events: list[Event]) -> list[Event]:

@@ -133,6 +133,8 @@ class Printer:
                 return [f"done += {self.wait}{self.call(node)}"]
             case Own(name):
                 return [f"world.own_code({name!r})"]
+            case Signal(name, early=True):  # A concurrent wait needs a deadline of at most a minute.
+                return [f"done.append({self.wait}{name}.within({name!r}, 59))"]
             case Signal(name):
                 return [f"done.append({self.wait}{name}())"]
             case Enqueue(task):

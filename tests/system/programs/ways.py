@@ -40,10 +40,13 @@ class Flaw(Flag):
     """How the destination's record differs from a way."""
 
     NONE = 0
+    CUT_SHORT = auto()
+    """A step of the way has not happened, so no later one may have."""
     INCOMPLETE = auto()
+    """Work is missing, but what follows doesn't rely on it."""
     OUT_OF_ORDER = auto()
-    BEHIND_CLEAN_UP = auto()
-    """Work was applied after its own ``except`` or ``finally`` block."""
+    IMPOSSIBLE = auto()
+    """Work was applied after its own ``except`` or ``finally`` block, or without the step before it."""
 
 
 class Error(NamedTuple):
@@ -82,7 +85,13 @@ class Way:
         return replace(self, result=frozenset())
 
     def in_background(self) -> Way:
-        return Way(self.applied, flaws=self.flaws)
+        return Way(self.applied, flaws=self.flaws).abandoned()
+
+    def abandoned(self) -> Way:
+        """Let later steps follow, although this way may have stopped halfway."""
+        if Flaw.CUT_SHORT not in self.flaws:
+            return self
+        return replace(self, flaws=self.flaws & ~Flaw.CUT_SHORT | Flaw.INCOMPLETE)
 
     def is_caught_by(self, catches: str) -> bool:
         return self.error not in (None, CANCELLED) and catches in ("Exception", self.error.type)
@@ -100,6 +109,8 @@ class Evaluation:
 
     def in_order(self, first: Way, second: Way, otherwise: Flaw = Flaw.OUT_OF_ORDER) -> Way:
         way = first.beside(second)
+        if Flaw.CUT_SHORT in first.flaws and second.applied:
+            return way.beside(Way(flaws=Flaw.IMPOSSIBLE))
         pairs = itertools.product(first.awaited, second.applied)
         if any(self.applied_at[early] > self.applied_at[late] for early, late in pairs):
             return way.beside(Way(flaws=otherwise))
@@ -137,7 +148,8 @@ class Evaluation:
         is_applied = send.name in self.applied_at
         # An alert is declared harmless, at any time and on any way.
         sent = Way(name, name) if is_applied and not send.alert else Way()
-        yield replace(sent, result=name, flaws=Flaw.NONE if is_applied else Flaw.INCOMPLETE)
+        missing = Flaw.INCOMPLETE if send.alert else Flaw.CUT_SHORT
+        yield replace(sent, result=name, flaws=Flaw.NONE if is_applied else missing)
         if UNANSWERED.intersection(answers) or self.is_refused_after_kill(send):
             yield sent.raising(Error("TimeoutError"))
         if cut:
@@ -159,7 +171,7 @@ class Evaluation:
 
     def own(self, own: Own, cut: bool) -> Iterator[Way]:
         answers = self.details(Kind.ANSWER, own.name)
-        yield Way(flaws=Flaw.NONE if Answer.OK in answers else Flaw.INCOMPLETE)
+        yield Way(flaws=Flaw.NONE if Answer.OK in answers else Flaw.CUT_SHORT)
         if Answer.FAILS in answers:
             yield Way(error=Error("OwnError"))
 
@@ -174,11 +186,11 @@ class Evaluation:
                 continue
             errors = {"go on": None, "raise": way.error, "raise own": way.error._replace(type="OwnError")}
             for handler in handlers:
-                yield self.in_order(way.raising(errors[node.then]), handler, Flaw.BEHIND_CLEAN_UP)
+                yield self.in_order(way.raising(errors[node.then]), handler, Flaw.IMPOSSIBLE)
 
     def try_finally(self, node: Finally, cut: bool) -> Iterator[Way]:
         for way, clean_up in itertools.product(self.block(node.body, cut), self.block(node.clean_up, cut)):
-            yield self.in_order(way, clean_up, Flaw.BEHIND_CLEAN_UP)
+            yield self.in_order(way, clean_up, Flaw.IMPOSSIBLE)
 
     def loop(self, loop: Loop, cut: bool) -> Iterator[Way]:
         """The items' order is free, because retrying a skipped item is what a batch asks for."""
@@ -243,7 +255,12 @@ class Evaluation:
         ways = self.block(task.body, cut)
         if any(event.kind == Kind.REJECTED and event.detail == task.name for event in self.events):
             # A person has stopped the task, however far an earlier attempt had come.
-            ways |= {way.beside(Way(error=REJECTED, flaws=Flaw.INCOMPLETE)) for way in ways}
+            ways |= {way.abandoned().raising(REJECTED) for way in ways}
+        if task.on_error == "undo":
+            # The last attempt may fail sooner than an earlier one did. The undo covers the work of both.
+            errors = {way.error for way in ways} - {None, CANCELLED}
+            failures = [Way(error=error, flaws=Flaw.INCOMPLETE) for error in errors]
+            ways |= {way.abandoned().beside(failure) for way in ways for failure in failures}
         for way in ways:
             ended = way if way.error in (None, CANCELLED) else self.failed_task(task, way)
             yield ended.without_result() if ended.error else ended
@@ -261,7 +278,7 @@ class Evaluation:
         due = frozenset(send.undo.name for send in sends if send.undo and send.name in way.applied)
         undone = due.intersection(self.applied_at)
         undoing = Way(undone, undone, flaws=Flaw.NONE if undone == due else Flaw.INCOMPLETE)
-        return self.in_order(way, undoing, Flaw.BEHIND_CLEAN_UP).raising(way.error._replace(lasting=True))
+        return self.in_order(way, undoing, Flaw.IMPOSSIBLE).raising(way.error._replace(lasting=True))
 
     def enqueue(self, node: Enqueue, cut: bool) -> Iterator[Way]:
         name = frozenset([node.task.name]).intersection(self.applied_at)
