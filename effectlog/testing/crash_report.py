@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
@@ -14,6 +14,7 @@ from effectlog._base.error_info import type_name
 from effectlog._base.model import WORKER_LOST, EffectState, Policy, RunRecord, RunState
 from effectlog._core.context import Request
 from effectlog._core.decorators.spec import EffectSpec
+from effectlog._core.effects.divergence import CURES, Divergence
 from effectlog._tools.operator.formats import awaited
 from effectlog.errors import EffectConflict
 from effectlog.store.rows import StoredRun
@@ -32,6 +33,7 @@ MADE_TO_FAIL = "task made to fail"
 """Begins the name of each round in which a task that would succeed fails at its end, so that it is undone."""
 _SHOWN_ROUNDS = 3
 _OF_THE_RUN = "the run "
+_ANOTHER_WAY = "takes another way"
 _VARYING = re.compile(r"[0-9a-f-]*\d[0-9a-f-]*")
 """Matches the parts of a run's error message that differ between rounds, such as times, ports and ids."""
 
@@ -57,6 +59,7 @@ class CrashResult:
     attempts: int
     effects: dict[str, EffectCount]
     problems: tuple[str, ...]
+    notices: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,14 +72,12 @@ class CrashReport:
     @property
     def problems(self) -> list[str]:
         """Each distinct problem, with the first few rounds in which it occurred."""
-        rounds: dict[str, list[str]] = {}
-        texts: dict[str, str] = {}
-        for result in self.results:
-            for problem in result.problems:
-                kind = _VARYING.sub("", problem) if problem.startswith((_OF_THE_RUN, UNDO)) else problem
-                texts.setdefault(kind, problem)
-                rounds.setdefault(kind, []).append(result.fault)
-        return [f"{texts[kind]} [{_where(faults)}]" for kind, faults in rounds.items()]
+        return _distinct((text, result.fault) for result in self.results for text in result.problems)
+
+    @property
+    def notices(self) -> list[str]:
+        """Like ``problems``, for each change of a task's way that may be harmless. ``ok`` ignores them."""
+        return _distinct((text, result.fault) for result in self.results for text in result.notices)
 
     @property
     def ok(self) -> bool:
@@ -102,7 +103,21 @@ class CrashReport:
             for row in rows
         ]
         found = [f"problem: {problem}" for problem in self.problems]
+        found += [f"notice: {notice}" for notice in self.notices]
+        if any(_ANOTHER_WAY in line for line in found):
+            found.append(CURES)
         return "\n".join([f"crash matrix of {self.task}", *lines, *found])
+
+
+def _distinct(findings: Iterable[tuple[str, str]]) -> list[str]:
+    """Merge pairs of a text and its round's fault into one line for each finding."""
+    rounds: dict[str, list[str]] = {}
+    texts: dict[str, str] = {}
+    for text, fault in findings:
+        kind = _VARYING.sub("", text) if text.startswith((_OF_THE_RUN, UNDO)) else text
+        texts.setdefault(kind, text)
+        rounds.setdefault(kind, []).append(fault)
+    return [f"{texts[kind]} [{_where(faults)}]" for kind, faults in rounds.items()]
 
 
 def _where(faults: list[str]) -> str:
@@ -131,6 +146,8 @@ class Calls:
     """The label of an effect whose first request is refused too, so that the task takes its fallback."""
     names: dict[str, str] = field(default_factory=dict)
     """The names of the runs that have called an effect, by id."""
+    divergences: dict[str, list[Divergence]] = field(default_factory=dict)
+    """The steps that went ahead on another way, by the name of their run."""
 
     @contextlib.contextmanager
     def around(self, request: Request) -> Iterator[None]:
@@ -173,12 +190,11 @@ class Calls:
 def judge(fault: str, runs: Runs, calls: Calls, expected: Runs) -> CrashResult:
     """Evaluate one round. ``expected`` are the runs of the fault-free round."""
     counts: dict[str, EffectCount] = {}
-    problems: list[str] = []
+    problems, notices = _other_ways(runs, calls, expected)
     for name, record in runs.items():
-        if name in expected and not is_undo(record):  # An undo's keys follow from those of its run.
-            problems += _sent_after_fallback(name, record, expected[name], calls)
-            if not took_another_way(record, expected[name]):
-                problems += _changed_keys(name, record, expected[name], calls)
+        # An undo's keys follow from those of its run.
+        if name in expected and not is_undo(record) and not took_another_way(record, expected[name]):
+            problems += _changed_keys(name, record, expected[name], calls)
     problems += _sent_outside_effects(calls)
     for name, record in runs.items():
         if not is_undo(record):  # Nobody needs the result of an undo.
@@ -192,7 +208,7 @@ def judge(fault: str, runs: Runs, calls: Calls, expected: Runs) -> CrashResult:
         if undo_name(name) in runs:
             problems += _not_undone(name, record, runs[undo_name(name)], calls)
     state = RunState.HELD if _is_held(runs) else runs[MAIN].state
-    return CrashResult(fault, state, len(runs[MAIN].attempts), counts, tuple(problems))
+    return CrashResult(fault, state, len(runs[MAIN].attempts), counts, tuple(problems), tuple(notices))
 
 
 def _effect(name: str, key: str) -> str:
@@ -232,6 +248,8 @@ def _awaited(runs: Runs) -> dict[str, RunRecord]:
 def unfinished(runs: Runs, calls: Calls, expected: Runs) -> list[str]:
     """Say why the run under test has neither succeeded, nor is held, nor has failed as it may."""
     record = runs[MAIN]
+    if any(_resend_was_refused(run, expected[name]) for name, run in runs.items() if name in expected):
+        return []  # The run rightly waits for that destination, or for a person.
     if not record.state.ended:
         waits = [_waits(f"{_OF_THE_RUN}{name}".strip(), run) for name, run in _awaited(runs).items()]
         # The last run is the one that keeps the others waiting.
@@ -333,31 +351,58 @@ def _sent_twice(effect: str, own: str, calls: Calls) -> list[str]:
 
 
 def took_another_way(record: RunRecord, without_fault: RunRecord) -> bool:
-    """Whether the task has gone on after other refusals, and so may call other effects."""
-    one, other = (
-        {effect.key for effect in run.effects if effect.followed_by} for run in (record, without_fault)
+    """Whether the task got other refusals, or was held before another way, and so may have other effects."""
+    both = record, without_fault
+    one, other = ({effect.key for effect in run.effects if effect.followed_by} for run in both)
+    held = any(question.missed for run in both for question in run.questions)
+    return one != other or held or _resend_was_refused(record, without_fault)
+
+
+def _resend_was_refused(record: RunRecord, without_fault: RunRecord) -> bool:
+    """Whether the fault has cut off a request to a destination that refuses it even without a fault."""
+    errors = {one.key: one.error.type for one in without_fault.effects if one.error}
+    return record is not without_fault and any(
+        one.in_doubt and one.requests > 1 and one.error and one.error.type == errors.get(one.key)
+        for one in record.effects
     )
-    return one != other
 
 
-def _sent_after_fallback(run: str, record: RunRecord, without_fault: RunRecord, calls: Calls) -> list[str]:
-    """Report an effect that the task had done without, and that was applied after the next one had begun."""
-    done = {effect.key: effect for effect in record.effects if effect.state is EffectState.COMPLETED}
-    problems = []
-    for refused in without_fault.effects if without_fault.state is RunState.SUCCEEDED else ():
-        if refused.state is not EffectState.FAILED or (sent := done.get(refused.key)) is None:
-            continue
-        for later in (one for one in without_fault.effects if one.key in done):
-            spec = calls.specs.get(label(run, later.key))
-            followed = refused.finished_at is not None and later.started_at >= refused.finished_at
-            overtook = sent.finished_at is not None and done[later.key].started_at < sent.finished_at
-            if followed and overtook and not (spec and spec.after_doubt):
+def _other_ways(runs: Runs, calls: Calls, expected: Runs) -> tuple[list[str], list[str]]:
+    """Return the problems and the notices about attempts that didn't go an earlier attempt's way."""
+    problems, notices = [], []
+    for name, record in runs.items():
+        who = f"{_OF_THE_RUN}{name}".strip()
+        for one in calls.divergences.get(name, ()):
+            what = (
+                f"{who} {_ANOTHER_WAY}: it starts {one.step} after an earlier attempt went on to {one.missed}"
+            )
+            if name in expected and _follows_its_fallback(one, record, expected[name]):
                 problems.append(
-                    f"{_effect(run, refused.key)} was sent again after the task had gone on to {later.key!r}, "
-                    "so both have happened: if that is its fallback, declare its error in final="
+                    f"{what}, so both have happened: if that is its fallback, the work is done twice"
                 )
-                break
-    return problems
+            elif one.passed:
+                notices.append(f"{what}. That is harmful after a fallback, a refund or a clean-up in finally")
+            else:
+                notices.append(
+                    f"{what}. That is harmless for a loop's items, but not after a fallback, a refund before a "
+                    "retry, or if a race has another winner"
+                )
+        notices += [
+            f'{who} is held by on_divergence="hold" before {question.effect_key!r}, because an earlier attempt '
+            f"went on to {question.missed}"
+            for question in record.questions
+            if question.missed
+        ]
+    return problems, notices
+
+
+def _follows_its_fallback(step: Divergence, record: RunRecord, without_fault: RunRecord) -> bool:
+    """Whether both effects were applied, although the task otherwise succeeds with only the missed one."""
+    now, usual = ({effect.key: effect.state for effect in run.effects} for run in (record, without_fault))
+    done = {now.get(step.key), now.get(step.missed_key), usual.get(step.missed_key)} == {
+        EffectState.COMPLETED
+    }
+    return done and usual.get(step.key) is EffectState.FAILED and without_fault.state is RunState.SUCCEEDED
 
 
 def _changed_keys(run: str, record: RunRecord, without_fault: RunRecord, calls: Calls) -> list[str]:

@@ -97,9 +97,7 @@ def test_it_would_fail_if_no_error_were_replayed(
     providers: Providers, monkeypatch: pytest.MonkeyPatch, down: int
 ) -> None:
     monkeypatch.setattr(execute_attempt, "load_refusals", lambda _: None)
-    assert "'send:a' was sent again after the task had gone on to 'send:b'" in str(
-        matrix(pays, down).problems
-    )
+    assert "'send:a' after an earlier attempt went on to effect 'send:b'" in str(matrix(pays, down).problems)
 
 
 def test_a_resend_after_the_tasks_own_error_is_reported(providers: Providers) -> None:
