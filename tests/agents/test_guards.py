@@ -104,7 +104,8 @@ async def test_a_new_run_in_a_passed_step_causes_a_warning_and_a_replayed_one_do
         return log.sync.enqueue(task.with_options(idempotency_key=tool_call_key()), order).id
 
     guarded(kind, queues, {(1, "A"): None}, {"queues": "unrecorded"})
-    with pytest.warns(EffectLogWarning, match="/1.1/queues.* without approval") as caught:
+    with pytest.warns(EffectLogWarning) as caught:
         await log.run(twice, "help")
-    assert [one.filename for one in caught] == [__file__]
-    assert is_hidden("/1.1/queues", caught[0].message)
+    assert "without approval" in str(caught[-1].message)
+    assert [one.filename for one in caught if "takes another way" not in str(one.message)] == [__file__]
+    assert all(is_hidden("/1.1/queues", one.message) for one in caught)

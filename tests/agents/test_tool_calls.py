@@ -389,5 +389,5 @@ async def test_a_tool_that_fails_over_warns_before_its_first_effect_is_sent_agai
     scripted(kind, [("notify", {"order": "A"})]).build([notify], {"notify": "unrecorded"})
     with pytest.warns(EffectLogWarning) as warned:
         await log.run(talk, "help")
-    assert "'mail:A' was not applied" in str(warned[0].message)
+    assert "takes another way: it goes on to effect 'mail:A'" in str(warned[0].message)
     assert "final=" in str(warned[0].message)

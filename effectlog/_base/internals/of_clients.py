@@ -141,6 +141,17 @@ def raised_in(error: BaseException, package: str, *functions: str) -> bool:
     return any(_package_of(frame.f_globals.get("__name__", "")) == package for frame in frames)
 
 
+def wrapped_by(error: BaseException) -> BaseException | None:
+    """Return the error's cause, or the error in whose ``except`` block it was raised without ``from``.
+
+    The block must be in this error's traceback, because the task may be handling another effect's failure.
+    Tested in ``test_lost_answers.py``.
+    """
+    if error.__cause__ is not None or (handled := error.__context__) is None:
+        return error.__cause__
+    return handled if next(_frames(handled), None) in set(_frames(error)) else None
+
+
 def _is_second_try(error: BaseException) -> bool:
     """Whether the error comes from a retry made inside an ``except`` block for a lost response.
 

@@ -16,6 +16,7 @@ from effectlog._base.caused_by import by_class
 from effectlog._base.contract import Verdict
 from effectlog._base.error_info import describe
 from effectlog._base.http_errors import status_of
+from effectlog._base.internals.of_clients import wrapped_by
 from effectlog._base.model import ErrorInfo, Policy
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.stop import Postponed
@@ -46,7 +47,8 @@ IN_FLIGHT_BUDGET = 120.0
 
 _NOT_TAKEN = {401, 408, 409, 425, 429}
 """HTTP statuses that don't prove failure: the request wasn't executed, or another request was."""
-_DOWN = 500
+_TURNED_AWAY = {*_NOT_TAKEN, 403, *range(500, 600)}
+"""HTTP statuses that a destination may send without looking for an earlier request."""
 _AFTER_REFUSAL = (Exception, EffectHeld, BaseExceptionGroup)
 """What a function may raise because a client has refused its request."""
 _ADVICE = "final= "
@@ -78,7 +80,7 @@ async def after_error(
     refusal = refusal_of(sent, error) if request and _saw_all_writes(state, request) else None
     alone = state.effect is not None and state.effect.open_requests == 1
     after_lost = follows_lost_answer(state)
-    if final and after_lost and not _answers_for_all(state, error):
+    if final and after_lost and not _answers_for_all(state, error, request):
         final, declared = False, True
     if final or (refusal == "declined" and alone and not declared):
         await _fail_for_good(state, error)
@@ -91,8 +93,9 @@ async def after_error(
     else:
         hold = _may_have_lost_its_key(state, error, request)
         state.finish(c.RequestOutcome.UNKNOWN, _with_cure(state, error, after_write=after_write), hold=hold)
+    signs = (error, wrapped_by(error)) if after_lost else (error,)
+    unsent = state.not_applied or (not after_write and any(isinstance(one, WRAPS_NOT_SENT) for one in signs))
     # Stripe repeats a decline for its key, so that one is the earlier request's answer too.
-    unsent = state.not_applied or (isinstance(error, WRAPS_NOT_SENT) and not after_write)
     raised = for_caller(state, error, refused=unsent and refusal != "declined", after_lost=after_lost)
     slowed = note_slow_down(state, error) or any(error is one for one in state.attempt.errors.failed_probes)
     left_behind = state.attempt.calls.is_left_behind(state.call.key)
@@ -114,15 +117,19 @@ async def _fail_for_good(state: CallState, error: BaseException) -> NoReturn:
     raise failed from (error if failed.__cause__ is None else failed.__cause__)
 
 
-def _answers_for_all(state: CallState, error: BaseException) -> bool:
-    """Whether a resend's ``final=`` error is about the operation. Warn if no contract backs that."""
-    for one in filter(None, (error, error.__cause__)):
-        status = status_of(one) or 0
-        if isinstance(one, (WRAPS_NOT_SENT, ConnectionError)) or status in _NOT_TAKEN or status >= _DOWN:
+def _answers_for_all(state: CallState, error: BaseException, request: Request | None) -> bool:
+    """Whether a resend's ``final=`` error is about the operation. Warn or hold if no contract backs that."""
+    for one in filter(None, (error, wrapped_by(error))):
+        status = status_of(one) or (request.status if request else None) or 0
+        if isinstance(one, (WRAPS_NOT_SENT, ConnectionError)) or status in _TURNED_AWAY:
             return False
     attempt, spec = state.attempt, state.spec
-    is_backed = spec.destination is not None and spec.destination.deduplicates
-    if not is_backed and attempt.runtime.is_first("final after doubt", spec.name, type(error).__name__):
+    if spec.destination is not None and spec.destination.deduplicates:
+        return True
+    if attempt.task.holds_divergence:
+        state.finish(c.RequestOutcome.UNKNOWN, error, hold=True)
+        state.hold("its resend has raised a final= error, which may say nothing about the earlier request")
+    if attempt.runtime.is_first("final after doubt", spec.name, type(error).__name__):
         warn(
             f"effect {state.call.key!r} of run {attempt.run_id} fails for good with {type(error).__name__}, "
             "although an earlier request got no answer, and may have been applied. If that error only means "

@@ -22,7 +22,7 @@ from effectlog._core.effects.earlier_steps import EarlierSteps, run_step, way_ma
 from effectlog._core.effects.fail_over import latest_refusal
 from effectlog._core.effects.lost_answers import earlier_error
 from effectlog._core.effects.sync_or_async import Operation, Sleep
-from effectlog._core.features.approvals.ask import ask_before_run, ask_first
+from effectlog._core.features.approvals.ask import ask_about_step, ask_first
 from effectlog.errors import EffectRejected
 from effectlog.store.rows import MarkRow
 
@@ -30,11 +30,12 @@ logger = logging.getLogger("effectlog")
 
 CURES = (
     "Make every attempt go the same way: declare a fail-over's error in final=, reverse work by undo=, keep a "
-    "choice with fact(), and raise a loop's errors in an ExceptionGroup. Declare an effect that replaces "
-    'nothing, such as an alert, with after_doubt=True. With on_divergence="hold", a task asks a person first'
+    "choice with fact(), skip no finished effect, and raise a loop's errors in an ExceptionGroup. Declare an "
+    "effect that replaces nothing, such as an alert, with after_doubt=True. With "
+    'on_divergence="hold", a task asks a person first'
 )
-_CATCH_UP = 2.0
-"""Seconds that concurrent work gets to reach its next recorded step, before a person is asked."""
+_BEFORE_WARNING, _BEFORE_ASKING = 0.5, 2.0
+"""Seconds that concurrent work gets to reach its next recorded step."""
 _POLL = 0.005
 
 
@@ -48,7 +49,7 @@ async def check_effect(call: CallState) -> None:
     missed = [] if spec.after_doubt else await _missed(attempt, key, spec.name, tried, spec.is_async)
     asks = _to_approve(attempt, missed)
     if asks and effect is not None and effect.unsettled:
-        call.hold(f"an earlier attempt went on to {asks}, so after a resend both may have happened")
+        call.hold(f"an earlier attempt went on to {asks}, so a resend would take another way")
     try:
         await ask_first(call, asks)
     except EffectRejected as rejected:
@@ -73,7 +74,21 @@ async def check_run(
     missed = await _missed(attempt, key, task, earlier.runs.get(key), is_async)
     if missed and exists is not None and await exists:
         return
-    ask_before_run(attempt, key, task, what, _to_approve(attempt, missed))
+    _check_step(attempt, key, task, what, missed)
+
+
+def check_return(attempt: Attempt) -> None:
+    """Like ``check_run``, before a result goes to a calling run, whose next request would rest on it."""
+    earlier, task, key = attempt.journal.earlier_steps, attempt.task, "run:return"
+    if earlier is not None and attempt.run.parent_id is not None and attempt.stop is None:
+        missed = missed_steps(
+            earlier.intent(key, task.name, None), earlier.ahead(), strict=task.holds_divergence
+        )
+        _check_step(attempt, key, task.name, "the return to its calling run", missed)
+
+
+def _check_step(attempt: Attempt, key: str, task: str, what: str, missed: Sequence[Step]) -> None:
+    ask_about_step(attempt, key, task, what, _to_approve(attempt, missed))
     if missed:
         _report(attempt, key, task, what, missed)
 
@@ -81,32 +96,46 @@ async def check_run(
 async def _missed(attempt: Attempt, key: str, name: str, tried: Place | None, is_async: bool) -> list[Step]:
     """Return the steps that the request would overtake, once concurrent work has replayed what it can."""
     earlier: EarlierSteps = attempt.journal.earlier_steps
-    strict, in_body = attempt.task.holds_divergence, attempt.body.is_main_caller
 
     def missed(*, concurrent: bool = False) -> list[Step]:
         intent = earlier.intent(key, name, tried)._replace(concurrent=concurrent)
-        return missed_steps(intent, earlier.ahead(), strict=strict)
+        return missed_steps(intent, earlier.ahead(), strict=attempt.task.holds_divergence)
 
-    def has_company() -> bool:
-        idle = [*earlier.waiting, *attempt.resting.callers()]
-        return attempt.body.bound_calls > 0 or others_at_work(attempt, idle)
-
-    def may_catch_up() -> bool:
-        if (waited := earlier.stalled_for()) < POOL_DELAY:
-            return not in_body or has_company()  # The body may be about to start more work.
-        return strict and waited < _CATCH_UP and has_company()
-
+    in_body = attempt.body.is_main_caller
     if tried is not None and in_body:
         earlier.resumed_at = max(earlier.resumed_at, tried)
-    may_wait = is_async or running_loop() is None  # Otherwise the wait would block that work.
+    if not missed():
+        return []
+    may_be_item = not (in_body or missed(concurrent=True))
     earlier.waiting.append(caller := running_task())
     try:
-        while (found := missed()) and may_wait and may_catch_up():
-            await Sleep(attempt, _POLL)
-            attempt.check_open()
-        return found and missed(concurrent=not in_body and has_company())
+        # A retried item of a pool would wait in vain, because it keeps its place meanwhile.
+        if not (may_be_item and (tried or earlier.has_queue) and _has_company(attempt)):
+            while (found := missed()) and _may_catch_up(attempt, is_async):
+                await Sleep(attempt, _POLL)
+                attempt.check_open()
+            if not (found and may_be_item and others_at_work(attempt, earlier.waiting)):
+                return found
+        earlier.has_queue = True
+        return []
     finally:
         earlier.waiting.remove(caller)
+
+
+def _has_company(attempt: Attempt) -> bool:
+    """Whether other work may still reach a step. Any bound call counts, because a pool hides its queue."""
+    idle = [*attempt.journal.earlier_steps.waiting, *attempt.resting.callers()]
+    return attempt.body.bound_calls > 0 or others_at_work(attempt, idle)
+
+
+def _may_catch_up(attempt: Attempt, is_async: bool) -> bool:
+    if not is_async and running_loop() is not None:
+        return False  # The wait would block the other work.
+    waited: float = attempt.journal.earlier_steps.stalled_for()
+    if waited < POOL_DELAY and not attempt.body.is_main_caller:
+        return True  # The body may be about to start more work.
+    limit = _BEFORE_ASKING if attempt.task.holds_divergence else _BEFORE_WARNING
+    return waited < limit and _has_company(attempt)
 
 
 def _named(steps: Sequence[Step]) -> str:
@@ -121,8 +150,8 @@ def _report(attempt: Attempt, key: str, name: str, what: str, missed: Sequence[S
     """Warn at the user's line the first time. Log later cases, because those runs may pay twice too."""
     task, extra = attempt.task, attempt.extra | {"effect_key": key}
     message = (
-        f"run {attempt.run_id} of task {task.name} takes another way: it starts {what}, although an earlier "
-        f"attempt went on to {_named(missed)}, so both may happen. "
+        f"run {attempt.run_id} of task {task.name} takes another way: it goes on to {what}, although an "
+        f"earlier attempt may have applied {_named(missed)}, so both may happen. "
         + ("A person has approved that" if task.holds_divergence else CURES)
     )
     if not task.holds_divergence and attempt.runtime.is_first("another way", task.name, name):

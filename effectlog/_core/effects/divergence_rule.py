@@ -40,7 +40,9 @@ class Intent(NamedTuple):
     followed: bool = False
     """Whether the task has gone on to another step after its error."""
     excused: int = 0
-    """The steps up to this attempt were reported already, or the task has asked for this resend."""
+    """The steps up to this attempt were reported already."""
+    collected: int = 0
+    """The latest attempt that has raised its error in a group, as a loop does to have it sent again."""
 
     # The next three suggest that the missed steps are a batch's other items. None of them is proof.
     concurrent: bool = False
@@ -58,12 +60,17 @@ def missed_steps(intent: Intent, ahead: Sequence[Step], *, strict: bool) -> list
     """
     if not strict and _seems_independent(intent, ahead):
         return []
+
+    def since(place: Place) -> list[Step]:
+        first = bisect_left(ahead, max(place, (intent.excused + 1, -math.inf)), key=lambda step: step.place)
+        return list(islice((step for step in ahead[first:] if _counts(step, intent, strict)), MOST_NAMED + 1))
+
     if intent.tried is None:
-        return _since(START if strict else intent.resumed_at, intent, ahead)
+        return since(START if strict else intent.resumed_at)
     # What preceded a request can't be a reaction to it, and was checked before that request.
-    later = _since(intent.tried, intent, ahead)
+    later = since(intent.tried)
     if intent.followed and not later:  # The clock may have been set back in between.
-        return _since((intent.tried[0], -math.inf), intent, ahead)
+        return since((intent.tried[0], -math.inf))
     return later
 
 
@@ -74,9 +81,9 @@ def _seems_independent(intent: Intent, ahead: Sequence[Step]) -> bool:
     return intent.in_batch and intent.tried is None and any(step.name == intent.name for step in ahead)
 
 
-def _since(place: Place, intent: Intent, ahead: Sequence[Step]) -> list[Step]:
-    first = bisect_left(ahead, max(place, (intent.excused + 1, -math.inf)), key=lambda step: step.place)
-    counted = (
-        step for step in ahead[first:] if not step.minor or (intent.followed and step.name != intent.name)
-    )
-    return list(islice(counted, MOST_NAMED + 1))
+def _counts(step: Step, intent: Intent, strict: bool) -> bool:
+    is_alike = step.name == intent.name
+    # Another function may be an item's second step, or a refund that follows the loop.
+    if step.place[0] <= intent.collected and (is_alike or not strict):
+        return False
+    return not step.minor or (intent.followed and not is_alike)

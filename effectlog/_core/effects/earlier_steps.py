@@ -95,21 +95,22 @@ class EarlierSteps:
         self._attempt = attempt
         self._starts = sorted(one.started_at for one in attempt.run.attempts[:-1])
         self._followed = {key for key, _, _ in way_marks(marks, "followed")}
-        collected = [(key, number) for key, number, _ in way_marks(marks, "collected")]
-        diverged = [(key, number - 1) for key, number, _ in way_marks(marks, "diverged")]
-        self._in_batch, self._excused = bool(collected), dict(sorted(collected + diverged))
-        self._reported = max((number for _, number in diverged), default=0)
+        self._collected = dict(sorted((key, number) for key, number, _ in way_marks(marks, "collected")))
+        self._excused = dict(sorted((key, number - 1) for key, number, _ in way_marks(marks, "diverged")))
+        self.reported = max(self._excused.values(), default=0)
         """The steps up to this attempt concern no new step, because the run has taken another way since."""
         self.runs: dict[str, Place] = {}
         """When each of the task's runs was started, by its step's key."""
         self._unanswered: dict[str, Step] = {}
-        """The steps in doubt at which an earlier attempt has ended."""
+        """The steps whose outcome no earlier attempt has acted on."""
         self._lock = threading.Lock()
         self._ahead = _in_order([*self._effects(), *self._runs(children), *self._signals()])
         self.resumed_at = START
         self._stalled_at: float | None = None
         self.waiting: list[asyncio.Task[Any] | None] = []
         """The callers that are waiting for concurrent work to catch up."""
+        self.has_queue = False
+        """Whether a call has gone ahead because other work seemed to be queued behind it."""
 
     def _effects(self) -> Iterator[Step]:
         alerts = {name: is_alert(name) for name in {effect.name for effect in self._attempt.run.effects}}
@@ -144,7 +145,7 @@ class EarlierSteps:
             steps[step.key] = step
             if not acted:
                 del steps[step.key]
-            elif run.unsettled and (MarkKind.RESULT, run.row.id) not in attempt.marks.rows:
+            elif (MarkKind.RESULT, run.row.id) not in attempt.marks.rows:
                 self._unanswered[step.key] = step
         for step in steps.values():
             if step.name in tasks() and tasks()[step.name].after_doubt:
@@ -192,12 +193,18 @@ class EarlierSteps:
                 self._ahead = _in_order([*self._ahead.values(), step])
 
     def note_reported(self, key: str) -> None:
-        self._reported = self._excused[key] = self._attempt.fence.attempt - 1
+        self.reported = self._excused[key] = self._attempt.fence.attempt - 1
 
     def intent(self, key: str, name: str, tried: Place | None) -> Intent:
-        excused = self._reported if tried is None else self._excused.get(key, 0)
-        followed = key in self._followed
-        return Intent(name, tried, followed, excused, resumed_at=self.resumed_at, in_batch=self._in_batch)
+        return Intent(
+            name,
+            tried,
+            followed=key in self._followed,
+            excused=self.reported if tried is None else self._excused.get(key, 0),
+            collected=self._collected.get(key, 0),
+            resumed_at=self.resumed_at,
+            in_batch=bool(self._collected),
+        )
 
 
 def _in_order(steps: Iterable[Step]) -> dict[str, Step]:

@@ -27,6 +27,7 @@ from effectlog._core.child_processes import publish_task_status
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.decorators.task import call_arguments
 from effectlog._core.effects import dispatch, sent_keys
+from effectlog._core.effects.divergence import check_return
 from effectlog._core.effects.earlier_steps import load_earlier_steps
 from effectlog._core.effects.fail_over import load_refusals
 from effectlog._core.engine.engine import Runtime
@@ -52,7 +53,15 @@ from effectlog._core.worker.outcome import (
 )
 from effectlog._core.worker.unused_work import report_kept_failures, report_unused_work
 from effectlog.codec.named import check_codec
-from effectlog.errors import CodecUnavailable, ConfigurationError, DecodingError, EffectLogError, StoreError
+from effectlog.errors import (
+    CodecUnavailable,
+    ConfigurationError,
+    DecodingError,
+    EffectLogControl,
+    EffectLogError,
+    EffectRejected,
+    StoreError,
+)
 from effectlog.store import commands as c
 from effectlog.store.rows import RunEnd, StoredRun
 from effectlog.store.rules.undo import begun_mark
@@ -277,6 +286,10 @@ class AttemptExecutor:
                 value.close()
             problem = "is a sync function and returned an awaitable; declare it with 'async def'"
             return BodyResult(error=ConfigurationError(f"task {self.attempt.task.name} {problem}"))
+        try:
+            check_return(self.attempt)
+        except (EffectLogControl, EffectRejected) as error:
+            return BodyResult(error=error, disturbed=is_control(error))
         return BodyResult(value=value, disturbed=self._disturbed or self.attempt.body.refused)
 
     def _interrupt_soon(self, stop: Stop) -> None:

@@ -26,14 +26,18 @@ _MOST_NAMED = 5
 def report_unused_work(attempt: Attempt, value: object) -> None:
     """Check an attempt whose body has returned ``value``, and whose calls have all ended."""
     _report_left_behind(attempt)
-    _report_unclaimed(attempt)
+    earlier = attempt.journal.earlier_steps
+    is_reported = earlier is not None and earlier.reported  # Its other way explains what it has left out.
+    if not is_reported:
+        _report_unclaimed(attempt)
     _report_caught_doubts(attempt)
     if attempt.errors.refusals is not None:
         _report_caught_refusals(attempt)
     if attempt.run.idempotency_key is not None:
         _report_false(attempt, value)
     if attempt.marks.rows:
-        _report_unused_marks(attempt)
+        if not is_reported:
+            _report_unused_marks(attempt)
         _report_unused_signals(attempt)
 
 

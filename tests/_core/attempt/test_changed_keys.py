@@ -216,7 +216,7 @@ async def test_a_changed_default_is_another_call(one_log: EffectLog, shop: Shop)
     before, after = (program("pay(1); stop()", f"n, cents={cents}") for cents in (5, 6))
     await shop.rekey(one_log, before, "'old:{n}'", "'new:{n}'", after)
     assert shop.sent == [1, 1]
-    assert shop.said("did not call")
+    assert shop.said("takes another way")
 
 
 async def test_a_default_without_a_fingerprint_is_no_obstacle(one_log: EffectLog, shop: Shop) -> None:

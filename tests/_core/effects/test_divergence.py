@@ -141,7 +141,8 @@ SHAPES = {
 def impatient(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> None:
     """Where a step is really missing, concurrent work needs no time to reach it."""
     if "shape" in request.fixturenames:
-        monkeypatch.setattr("effectlog._core.effects.divergence._CATCH_UP", 0.0)
+        monkeypatch.setattr("effectlog._core.effects.divergence._BEFORE_ASKING", 0.0)
+        monkeypatch.setattr("effectlog._core.effects.divergence._BEFORE_WARNING", 0.0)
         monkeypatch.setattr("effectlog._core.attempt.concurrent_work.STALLED_AFTER", 0.0)
 
 
@@ -152,7 +153,7 @@ async def test_the_warning_precedes_the_request_and_names_both_effects(
     await log.run(task(SHAPES[shape]))
     ((text, _, applied),) = alarms
     assert (applied, providers.applied) == (["old"], ["old", "new"])
-    assert "starts effect 'send:new', although an earlier attempt went on to effect 'send:old'" in text
+    assert "to effect 'send:new', although an earlier attempt may have applied effect 'send:old'" in text
     assert 'on_divergence="hold"' in text
 
 
@@ -182,6 +183,21 @@ async def test_the_first_run_warns_at_the_calls_line_and_later_ones_are_logged(
     await log.run(pays)
     assert [line for _, line, _ in alarms] == ['step("new")']
     assert [one.effect_key for one in caplog.records if "another way" in one.getMessage()] == ["send:new"]
+
+
+async def test_a_branch_warns_once_its_sibling_has_ended(
+    log: EffectLog, alarms: list[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def both() -> None:
+        async def order() -> None:
+            await send_async("old" if is_first() else "new")
+
+        await asyncio.gather(order(), asyncio.sleep(0.1))  # The sibling's work outlasts a pool's delay.
+        current.interrupt()
+
+    monkeypatch.setattr("effectlog._core.effects.divergence._BEFORE_WARNING", 30.0)
+    await log.run(task(both))
+    assert [applied for _, _, applied in alarms] == [["old"]]
 
 
 async def test_a_signal_that_has_replaced_the_effect_is_a_step(log: EffectLog, providers: Providers) -> None:
@@ -263,7 +279,7 @@ async def test_show_explains_the_question(store: str, log: EffectLog, tmp_path: 
     question = await question_of(log, holding(cleans_up))
     shown = await asyncio.to_thread(Terminal(tmp_path, store).inside, "show", question.run_id)
     text = " ".join(shown.out.split())
-    assert "went on to effect 'send:old'. This attempt takes another way" in text
+    assert "has applied effect 'send:old', or may have. This attempt takes another way" in text
     assert f"effectlog reject {question.run_id} send:new" in text
 
 
@@ -377,6 +393,19 @@ async def test_a_run_that_an_effect_has_made_is_passed_with_that_effect(
         (own.within(current_transaction()) if transactional else own).enqueue(sender, "child")
 
     assert await log.run(holding(lambda: (book(), providers.interrupt(), send("b"))[-1])) == "b"
+
+
+@pytest.mark.parametrize(("verb", "applied"), [("approve", ["refund", "ship"]), ("reject", ["refund"])])
+async def test_an_inner_task_that_returns_on_another_way_is_held(
+    log: EffectLog, providers: Providers, verb: str, applied: list[str]
+) -> None:
+    inner = holding(lambda: is_first() and (send("refund"), 1 / 0))
+    question = await question_of(log, outer := holding(lambda: (inner(), send("ship"))))
+    assert (question.missed, providers.applied) == ("effect 'send:refund'", ["refund"])
+    await answer(log, verb, question)
+    with suppress(RunFailed):
+        await log.run(outer)
+    assert providers.applied == applied
 
 
 async def test_a_dead_letters_handler_is_no_step(log: EffectLog, providers: Providers) -> None:
@@ -504,7 +533,12 @@ async def test_a_batch_that_counts_a_kept_failure_warns(log: EffectLog, provider
 # --- An earlier attempt's doubt -----------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("step", [send, sender], ids=["effect", "task"])
+@durable_task(key="{name}", retry="caller")
+def two_deep(name: str) -> str:
+    return sender(name)
+
+
+@pytest.mark.parametrize("step", [send, sender, two_deep], ids=["effect", "task", "two tasks"])
 async def test_no_fallback_passes_the_doubt_at_which_an_earlier_attempt_has_ended(
     log: EffectLog, providers: Providers, step: Any
 ) -> None:

@@ -153,7 +153,6 @@ async def test_a_later_effects_error_sends_only_that_effect_again(
     assert await log.run(task(lambda: (fail_over("a", "b"), then())[0])) == "b"
     assert (providers.requests["a"], providers.applied[-1]) == (1, "receipt")
     if then is is_wrapped:
-        assert "did not call effects" in str(warned.pop().message)
         assert warns_of_resend(warned)
 
 
@@ -386,8 +385,7 @@ async def test_a_loop_that_never_comes_to_its_recorded_step_warns_and_sends(
 
     providers.down("a")
     assert await log.run(task(pay)) == "a"
-    assert "did not call effects" in str(warned.pop().message)
-    assert "an earlier attempt went on to effect 'send:page'" in str(warned.pop().message)
+    assert "an earlier attempt may have applied effect 'send:page'" in str(warned.pop().message)
 
 
 async def test_a_skipped_item_stays_skipped_and_is_logged(
@@ -553,7 +551,6 @@ async def test_an_alert_and_a_raise_send_the_effect_again(
     providers.down("a")
     # A replayed error uses up no try, so that run needs only one.
     assert await log.run(task(pay, Retry(max_attempts=2 - interrupted, delay=0))) == "a"
-    assert "did not call effects" in str(warned.pop().message)
     assert warns_of_resend(warned)
 
 

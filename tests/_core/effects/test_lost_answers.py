@@ -13,8 +13,9 @@ import pytest
 from support.on_each_store import log, reached, store
 from support.providers import Providers, current, providers, task
 
-from effectlog import EffectLog, EffectLogWarning, Retry, RunFailed, effect
+from effectlog import EffectLog, EffectLogWarning, Retry, RunFailed, RunHeld, effect
 from effectlog.clients.failures import NOT_SENT
+from effectlog.destinations import STRIPE
 
 __all__ = ["log", "providers", "store"]
 
@@ -95,6 +96,40 @@ async def test_only_an_answer_about_the_operation_is_final(log: EffectLog, provi
             await log.run(pay)
     with pytest.warns(EffectLogWarning, match="an earlier request got no answer"):
         assert await log.run(pay) == "b"
+
+
+@pytest.mark.parametrize("final", [LookupError, ()])
+async def test_a_refusal_is_recognised_without_from(log: EffectLog, providers: Providers, final: Any) -> None:
+    @effect(key="charge:{name}", in_doubt="resend", final=final)
+    def charge(name: str) -> str:
+        try:
+            return providers.request(name)
+        except ConnectionRefusedError:
+            raise LookupError("down") from None
+
+    pay = failing_over(charge, LookupError)
+    providers.errors["a"] = [TimeoutError(), ConnectionRefusedError()]
+    for _ in range(2):
+        with pytest.raises(RunFailed, match="TimeoutError"):
+            await log.run(pay)
+
+
+async def test_a_fallbacks_decline_is_not_the_refusal_that_it_follows(
+    log: EffectLog, providers: Providers
+) -> None:
+    pay = failing_over(charging("not_applied", final=LookupError, destination=STRIPE.replace(settle=0)))
+    providers.errors |= {"a": [ConnectionRefusedError()], "b": [TimeoutError(), LookupError()]}
+    for error in ("TimeoutError", "LookupError"):
+        with pytest.raises(RunFailed, match=error):
+            await log.run(pay)
+
+
+async def test_a_task_that_holds_leaves_an_unproved_failure_to_a_person(
+    log: EffectLog, providers: Providers
+) -> None:
+    providers.errors["a"] = [TimeoutError(), LookupError()]
+    with pytest.raises(RunHeld, match="is in doubt"):
+        await log.run(task(charging("final", LookupError), on_divergence="hold"), "a")
 
 
 KILLED = """

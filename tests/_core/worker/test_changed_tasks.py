@@ -246,11 +246,12 @@ async def test_a_changed_key_of_a_shared_name_is_reported_as_a_duplicate(log: Ef
 
     with pytest.warns(EffectLogWarning) as seen:
         await _redeployed(log, deploy, before, after)
-    at_call, at_end = (str(one.message) for one in seen)
+    at_call, at_request = (str(one.message) for one in seen)
     assert "another effect has its name" in at_call
-    assert "'changed:x'" in at_end
-    assert "sent as 'template:x', which may be a duplicate" in at_end
-    assert is_hidden("template:x", at_end)
+    assert "the call is a duplicate" in at_call
+    assert "'template:x', although an earlier attempt may have applied effect 'changed:x'" in at_request
+    assert is_hidden("template:x", at_request)
+    assert is_hidden("changed:x", at_request)
 
 
 class DeploysWhileClaiming:

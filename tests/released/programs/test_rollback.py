@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.released_builds import FOURTH, ROOT, SECOND, environment_of
+from support.released_builds import FIFTH, FOURTH, ROOT, SECOND, environment_of
 from support.released_stores import FOLDER, differences, expected
 
 from effectlog import EffectLog
@@ -168,3 +168,45 @@ def test_the_earlier_build_ignores_a_recorded_refusal(
         assert done.returncode == (-9 if "die" in words else 0), done.stderr
         printed += done.stdout
     assert printed.split() == paid
+
+
+# Danger: 0.3 stumbles over a question about another way, or sends the request without its answer.
+
+ANOTHER_WAY = """
+import sys
+from effectlog import EffectLog, Retry, RunHeld, current_attempt, durable_task, effect
+
+@effect(key="{action}", in_doubt="hold")
+def request(action: str) -> None:
+    print(action)
+
+@durable_task(name="order", key="one", retry=Retry(delay=0), **dict.fromkeys(sys.argv[1:], "hold"))
+def order() -> None:
+    if current_attempt().number == 1:
+        request("refund")
+        raise LookupError
+    request("ship")
+
+with EffectLog("shop.db"):
+    try:
+        order()
+    except RunHeld:
+        print("held")
+"""
+
+
+@pytest.mark.slow
+def test_the_earlier_build_respects_a_question_about_another_way(tmp_path: Path) -> None:
+    def run(*words: str, env: dict[str, str] | None = None) -> str:
+        return subprocess.check_output([sys.executable, *words], cwd=tmp_path, env=env, text=True)
+
+    def command(*words: str) -> str:
+        return run("-m", "effectlog", *words, "--store", "shop.db", "--key", "one", env=earlier)
+
+    earlier = environment_of(FIFTH)
+    (tmp_path / "shop.py").write_text(ANOTHER_WAY)
+    assert run("shop.py", "on_divergence") == "refund\nheld\n"
+    assert "takes another way" in command("show")
+    assert run("shop.py", env=earlier) == "held\n"
+    command("approve", "ship", "--by", "ann")
+    assert run("shop.py", env=earlier) == "ship\n"

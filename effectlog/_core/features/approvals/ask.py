@@ -127,16 +127,16 @@ def _with_missed(question: Question, asked: MarkRow | None, what: str, missed: s
         return question
     prints = question.fingerprints | ({} if missed == known else {SHOWN: fingerprint(missed, whole=True)})
     why = (
-        f"An earlier attempt of this run went on to {missed}.\n"
-        f"This attempt takes another way, and is about to start {what}.\n"
-        "Approve only if both may happen. If you reject, it isn't started, and the task gets an error.\n"
+        f"An earlier attempt of this run has applied {missed}, or may have.\n"
+        f"This attempt takes another way, and is about to go on to {what}.\n"
+        "Approve only if you want both. If you reject, the task gets an error instead.\n"
     )
     first, *others = question.text
     return replace(question, fingerprints=prints, text=(why + first, *others), missed=missed)
 
 
-def ask_before_run(attempt: Attempt, key: str, task: str, what: str, missed: str | None) -> None:
-    """Like ``ask_first``, for a run that has ``missed`` earlier steps, or that a person was asked about.
+def ask_about_step(attempt: Attempt, key: str, task: str, what: str, missed: str | None) -> None:
+    """Like ``ask_first``, for a step that is no effect, if it has ``missed`` others or has a question.
 
     It doesn't wait for the store, because the caller's own transaction may have the write lock.
     """
@@ -152,7 +152,7 @@ def ask_before_run(attempt: Attempt, key: str, task: str, what: str, missed: str
     elif missed is None:
         return
     attempt.check_open()
-    question = _with_missed(Question(task, None, prints, ("Start it?",)), asked, what, missed)
+    question = _with_missed(Question(task, None, prints, ("Go on?",)), asked, what, missed)
     # If this is refused or answered meanwhile, the store doesn't hold the run, and the next attempt goes on.
     ask = c.Ask(attempt.fence, key, question)
     attempt.engine.post(ask, until=attempt.lease.until, resolve=lambda *_: None, chain=attempt.chain)

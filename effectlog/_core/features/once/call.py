@@ -26,6 +26,7 @@ from effectlog._core.effects.earlier_steps import run_step
 from effectlog._core.effects.fail_over import note_step
 from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.sync_or_async import Join, Read, run_async, run_blocking
+from effectlog._core.features.children.tree import below
 from effectlog._core.features.children.wait import RunWait, refuse_ancestors
 from effectlog._core.features.once.guest import Take
 from effectlog._core.features.once.marks import fact_key, fact_value, read_fact, undo_fact_key
@@ -198,7 +199,7 @@ class OnceCall(_ExecutingWait):
             if undo is not None:
                 self._remember(undo_fact_key(self._run.id), undo)
         earlier = self.attempt.journal.earlier_steps
-        if failed and earlier is not None and await _HasDoubt(self.attempt, self._run.id):
+        if failed and earlier is not None and await _HasDoubt(self.attempt, self._service, self._run.id):
             earlier.note_doubt(run_step(self._spec.name, self._run_key)[0])
         await super().learn(ended)
 
@@ -323,12 +324,13 @@ class _FindUndo(Read["str | None"]):
 
 
 class _HasDoubt(Read[bool]):
+    service: RunService
     run_id: str
     shielded = True
 
     async def read(self, store: Store) -> bool:
-        run = await store.summary(self.run_id)
-        return run is not None and bool(run.unsettled)
+        runs = [await store.summary(self.run_id), *(run for _, run in await below(self.service, self.run_id))]
+        return any(run is not None and run.unsettled for run in runs)
 
 
 class _TraceJoined(Read[None]):
