@@ -11,7 +11,15 @@ from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from effectlog._base.error_info import type_name
-from effectlog._base.model import WORKER_LOST, EffectState, Policy, RunRecord, RunState
+from effectlog._base.model import (
+    WORKER_LOST,
+    EffectRecord,
+    EffectState,
+    MarkKind,
+    Policy,
+    RunRecord,
+    RunState,
+)
 from effectlog._core.context import Request
 from effectlog._core.decorators.spec import EffectSpec
 from effectlog._core.effects.divergence import CURES, Divergence
@@ -353,9 +361,15 @@ def _sent_twice(effect: str, own: str, calls: Calls) -> list[str]:
 def took_another_way(record: RunRecord, without_fault: RunRecord) -> bool:
     """Whether the task got other refusals, or was held before another way, and so may have other effects."""
     both = record, without_fault
-    one, other = ({effect.key for effect in run.effects if effect.followed_by} for run in both)
+    one, other = ({effect.key for effect in run.effects if _stays_refused(effect)} for run in both)
     held = any(question.missed for run in both for question in run.questions)
     return one != other or held or _resend_was_refused(record, without_fault)
+
+
+def _stays_refused(effect: EffectRecord) -> bool:
+    """Whether the task has gone on after a refusal, or has declared it in ``final=``."""
+    refused = effect.error is not None and effect.error.type == type_name(ConnectionRefusedError)
+    return bool(effect.followed_by) or (refused and effect.state is EffectState.FAILED)
 
 
 def _resend_was_refused(record: RunRecord, without_fault: RunRecord) -> bool:
@@ -384,12 +398,12 @@ def _other_ways(runs: Runs, calls: Calls, expected: Runs) -> tuple[list[str], li
                 notices.append(f"{what}. That is harmful after a fallback, a refund or a clean-up in finally")
             else:
                 notices.append(
-                    f"{what}. That is harmless for a loop's items, but not after a fallback, a refund before a "
-                    "retry, or if a race has another winner"
+                    f"{what}. That is harmless for a loop's items, but not after a fallback, a refund before "
+                    "a retry, or if a race has another winner"
                 )
         notices += [
-            f'{who} is held by on_divergence="hold" before {question.effect_key!r}, because an earlier attempt '
-            f"went on to {question.missed}"
+            f'{who} is held by on_divergence="hold" before {question.effect_key!r}, because an earlier '
+            f"attempt went on to {question.missed}"
             for question in record.questions
             if question.missed
         ]
@@ -411,7 +425,11 @@ def _changed_keys(run: str, record: RunRecord, without_fault: RunRecord, calls: 
     alerts = {effect for effect, spec in calls.specs.items() if spec.after_doubt and calls.injected}
     new = {key: name for key, name in found.items() if key not in expected and label(run, key) not in alerts}
     problems = []
+    chose_again = _facts(record) != _facts(without_fault)
+    extra = Counter(found.values()) - Counter(expected.values())
     for name in new.values():
+        if chose_again and name not in extra:
+            continue  # Its key may follow from a fact, such as a race's winner.
         if name in expected.values():
             # Omit the key: one that depends on the time differs in every round, but is one problem.
             problems.append(
@@ -427,6 +445,10 @@ def _changed_keys(run: str, record: RunRecord, without_fault: RunRecord, calls: 
             if key not in found and name not in {found[k] for k in new}
         ]
     return problems
+
+
+def _facts(record: RunRecord) -> dict[str, str]:
+    return {mark.key: repr(mark.value) for mark in record.marks if mark.kind is MarkKind.FACT}
 
 
 def _sent_outside_effects(calls: Calls) -> list[str]:

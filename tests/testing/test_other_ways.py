@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import uuid
 from typing import Any
 
 import pytest
@@ -58,6 +59,12 @@ def test_an_order_may_wait_for_the_provider_that_refuses_its_resend(first: Any) 
     assert report.ok, str(report)
     cut_off = next(one for one in report.results if one.fault.startswith("crash before completed send:a"))
     assert (cut_off.state, "send:b" in cut_off.effects) == ("failed", False)
+
+
+@pytest.mark.parametrize("refusals", [0, 1])
+def test_a_fallback_after_a_final_refusal_passes(refusals: int) -> None:
+    report = matrix(falls_back(send_final), a=[ConnectionRefusedError()] * refusals)
+    assert (report.problems, report.notices) == ([], [])
 
 
 def test_a_fallback_after_an_undeclared_error_is_a_problem() -> None:
@@ -178,7 +185,15 @@ def test_a_race_whose_replay_has_another_winner_is_a_problem() -> None:
 
 def test_a_recorded_winner_takes_no_other_way() -> None:
     report = crash_matrix(races(keeps_winner=True), faults=("crash",))
-    assert not report.notices
+    assert (report.problems, report.notices) == ([], [])
+
+
+def test_a_fact_excuses_no_key_that_differs_by_attempt() -> None:
+    def pay() -> None:
+        fact("id", uuid.uuid4)
+        send(uuid.uuid4().hex)
+
+    assert "has another key" in crash_matrix(task(pay), faults=("crash",)).problems[0]
 
 
 # --- Real kills ---------------------------------------------------------------------------------------------
