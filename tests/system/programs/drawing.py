@@ -19,6 +19,7 @@ from system.programs.tree import (
     Race,
     Send,
     Signal,
+    Steps,
     Task,
     Timeout,
     Try,
@@ -63,6 +64,7 @@ class Drawing:
         self.random = random.Random(seed)
         self.names = 0
         self.is_async = self.chance(0.6)
+        self.shared_options = self.options() if self.chance(0.3) else None
 
     def chance(self, probability: float) -> bool:
         return self.random.random() < probability
@@ -82,7 +84,8 @@ class Drawing:
         # A fault after the branches makes a later attempt pass them again.
         after = self.block(replace(place, depth=2, guarded=True)) if self.chance(0.8) else ()
         main = Task("main", (*before, middle, *after), on_error=on_error)
-        return Program(main, self.is_async, self.pick({"a caller": 6, "a worker": 3, "two callers": 1}))
+        executed_by = self.pick({"a caller": 6, "a worker": 3, "two callers": 1})
+        return Program(main, self.is_async, executed_by, shares_functions=bool(self.shared_options))
 
     def block(self, place: Place) -> Block:
         return tuple(self.node(place) for _ in range(self.pick({1: 7, 2: 3})))
@@ -119,15 +122,16 @@ class Drawing:
         if place.undoes and self.chance(0.8):
             answer = self.pick({Answer.OK: 6, Answer.REFUSED: 1, Answer.LOST: 1, Answer.KILLED_AFTER: 1})
             undo = Send(f"undo_{name}", (answer,), self.pick({"resend": 1, "hold": 1}))
-        return Send(
-            name,
-            self.answers(place),
-            policy=self.pick({"resend": 5, "hold": 3, "look up": 1, "look up with a contract": 1}),
-            refusal=self.pick({"not_applied": 6, "final": 1.5, "undeclared": 2.5}),
-            retry=self.pick({None: 16, "effect": 3, "loop": 1}),
-            approval=self.pick({None: 40, "approve": 3, "reject": 1}),
-            undo=undo,
-        )
+        options = self.shared_options if self.shared_options and self.chance(0.8) else self.options()
+        approval = self.pick({None: 40, "approve": 3, "reject": 1})
+        return Send(name, self.answers(place), approval=approval, undo=undo, **options)
+
+    def options(self) -> dict:
+        return {
+            "policy": self.pick({"resend": 5, "hold": 3, "look up": 1, "look up with a contract": 1}),
+            "refusal": self.pick({"not_applied": 6, "final": 1.5, "undeclared": 2.5}),
+            "retry": self.pick({None: 16, "effect": 3, "loop": 1}),
+        }
 
     def own(self, place: Place) -> Own:
         answers = {
@@ -160,10 +164,13 @@ class Drawing:
         return Finally(self.block(replace(place, guarded=True)), self.block(place))
 
     def loop(self, place: Place) -> Loop:
-        item = self.pick({self.send: 3, self.small_task: 1})
+        item = self.pick({self.send: 3, self.steps: 1, self.small_task: 1})
         items = tuple(item(replace(place, guarded=self.chance(0.6))) for _ in range(self.pick({2: 1, 3: 1})))
         then = self.pick({"go on": 3, "raise group": 3, "raise first": 1, "raise own": 2})
         return Loop(self.name("errors"), items, self.pick(CATCHES), then)
+
+    def steps(self, place: Place) -> Steps:
+        return Steps(self.name("item"), (self.send(place), self.send(replace(place, guarded=False))))
 
     def gather(self, place: Place) -> Gather:
         inside = replace(place, concurrent=True)

@@ -23,7 +23,7 @@ from system.programs.helpers import SETTLE
 from system.programs.history import Event, History, Kind
 from system.programs.operating import Mode, Operator
 from system.programs.printing import as_python
-from system.programs.sabotage import SABOTAGES
+from system.programs.sabotage import sabotage
 from system.programs.tree import Answer, Enqueue, Program, Send, Task, Try
 from system.programs.world import World
 
@@ -130,7 +130,7 @@ class Driver:
         try:
             record_warnings(history, self.mode)
             if self.sabotage:
-                SABOTAGES[self.sabotage]()
+                sabotage(self.sabotage)
             self.operate(program, history, store, "program")
             os._exit(0)
         except BaseException:
@@ -150,7 +150,7 @@ def reap(pipe: int, pid: int) -> int:
 
 
 def load(path: Path, name: str, world: World) -> ModuleType:
-    """Import a real file, because effectlog reads the source of handlers."""
+    """Import a real file, so that warnings and tracebacks find its lines."""
     spec = importlib.util.spec_from_file_location(name, path)
     module = sys.modules[name] = importlib.util.module_from_spec(spec)
     module.world = world

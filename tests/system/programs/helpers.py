@@ -34,7 +34,7 @@ def truth_about(world: World, operation: str) -> Applied | NotApplied:
 
 
 def look_up(world: World):
-    return lambda: truth_about(world, operation_id())
+    return lambda name=None: truth_about(world, operation_id())
 
 
 def try_twice(send):

@@ -130,8 +130,8 @@ class Operator:
 
     def answer(self, question: QuestionRecord, task: str) -> None:
         """The history comes first, because the run resumes at once."""
-        name = re.search(r"(op|alert|task)\d+", f"{question.effect_key} {question.effect}")[0]
-        if getattr(question, "missed", None):
+        name = re.search(r"(undo.)?(op|alert|task)\d+", question.effect_key)[0]
+        if question.missed:
             approves = self.mode is Mode.APPROVE
             self.history.add(Kind.NOTE, name, f"question: missed {question.missed}")
             self.history.add(Kind.APPROVED if approves else Kind.REJECTED, name, task)

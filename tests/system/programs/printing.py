@@ -14,6 +14,7 @@ from system.programs.tree import (
     Race,
     Send,
     Signal,
+    Steps,
     Task,
     Timeout,
     Try,
@@ -61,6 +62,19 @@ def is_stacked(task: Task) -> bool:
     return task.how == "stacked" and [type(node) for node in task.body] == [Send]
 
 
+def options_of(send: Send) -> str:
+    options = [POLICIES[send.policy], REFUSALS[send.refusal]]
+    if send.retry == "effect":
+        options.append("retry=Retry(max_attempts=2, delay=0)")
+    if send.approval:
+        options.append("approval='Send it?'")
+    if send.undo:
+        options.append(f"undo={send.undo.name}")
+    if send.alert:
+        options.append("after_doubt=True")
+    return ", ".join(options)
+
+
 class Printer:
     def __init__(self, program: Program, holds: bool) -> None:
         self.program = program
@@ -68,32 +82,40 @@ class Printer:
         self.define = "async def" if program.is_async else "def"
         self.wait = "await " if program.is_async else ""
         self.suffix = "_async" if program.is_async else ""
+        self.shared: dict[str, str] = {}
+        """The name of each shared function, by its options."""
 
     def module(self) -> str:
         tasks = list(find(self.program, Task))
         stacked = {task.body[0] for task in tasks if is_stacked(task)}
         declarations = [
-            *(self.effect(send, send.name) for send in find(self.program, Send) if send not in stacked),
+            *(self.operation(send) for send in find(self.program, Send) if send not in stacked),
             *map(self.signal, find(self.program, Signal)),
+            *(self.function(item.name, self.block(item.body)) for item in find(self.program, Steps)),
             *map(self.task, tasks),
         ]
         return "\n\n".join([IMPORTS, *map("\n".join, declarations)]) + "\n"
 
+    def operation(self, send: Send) -> list[str]:
+        # An undo gets its arguments from the effect that it reverses, so it can't share a function.
+        if not self.program.shares_functions or send.name.startswith("undo_"):
+            return self.effect(send, send.name)
+        options, lines = options_of(send), []
+        if options not in self.shared:
+            self.shared[options] = f"shared{len(self.shared) + 1}"
+            lines = [
+                f"@effect(key='{{name}}', {options})",
+                f"{self.define} {self.shared[options]}(name):",
+                self.request("name"),
+            ]
+        return [*lines, f"{send.name} = lambda: {self.shared[options]}({send.name!r})"]
+
     def effect(self, send: Send, function: str) -> list[str]:
-        options = [f"key={send.name!r}", POLICIES[send.policy], REFUSALS[send.refusal]]
-        if send.retry == "effect":
-            options.append("retry=Retry(max_attempts=2, delay=0)")
-        if send.approval:
-            options.append("approval='Send it?'")
-        if send.undo:
-            options.append(f"undo={send.undo.name}")
-        if send.alert:
-            options.append("after_doubt=True")
-        return [
-            f"@effect({', '.join(options)})",
-            f"{self.define} {function}():",
-            f"    return {self.wait}world.request{self.suffix}({send.name!r}, operation_id())",
-        ]
+        decorator = f"@effect(key={send.name!r}, {options_of(send)})"
+        return [decorator, f"{self.define} {function}():", self.request(repr(send.name))]
+
+    def request(self, name: str) -> str:
+        return f"    return {self.wait}world.request{self.suffix}({name}, operation_id())"
 
     def signal(self, signal: Signal) -> list[str]:
         return [f"@signal(key={signal.name!r})", f"{self.define} {signal.name}() -> str: ..."]
@@ -113,7 +135,7 @@ class Printer:
     def function(self, name: str, body: list[str]) -> list[str]:
         return [f"{self.define} {name}():", *indented(["done = []", *body, "return done"])]
 
-    def call(self, node: Send | Task) -> str:
+    def call(self, node: Send | Steps | Task) -> str:
         match node:
             case Send(retry="loop"):
                 return f"try_twice{self.suffix}({node.name})"
@@ -129,7 +151,7 @@ class Printer:
 
     def statement(self, node: Node) -> list[str]:
         match node:
-            case Send() | Task():
+            case Send() | Steps() | Task():
                 return [f"done += {self.wait}{self.call(node)}"]
             case Own(name):
                 return [f"world.own_code({name!r})"]

@@ -81,11 +81,19 @@ class Finally(Node):
 
 
 @dataclass(frozen=True)
+class Steps(Node):
+    """A loop's item that takes several operations."""
+
+    name: str
+    body: tuple[Send, ...]
+
+
+@dataclass(frozen=True)
 class Loop(Node):
     """A batch of independent items, which collects their errors."""
 
     name: str
-    items: tuple[Send | Task, ...]
+    items: tuple[Send | Steps | Task, ...]
     catches: Caught
     then: Literal["go on", "raise group", "raise first", "raise own"] = "go on"
 
@@ -137,6 +145,8 @@ class Program(Node):
     main: Task
     is_async: bool = False
     executed_by: Literal["a caller", "a worker", "two callers"] = "a caller"
+    shares_functions: bool = False
+    """Whether operations with the same options are calls of one function, as in ``charge(provider)``."""
 
 
 def children(node: Node) -> Iterator[Node]:

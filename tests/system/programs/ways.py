@@ -27,6 +27,7 @@ from system.programs.tree import (
     Race,
     Send,
     Signal,
+    Steps,
     Task,
     Timeout,
     Try,
@@ -131,6 +132,7 @@ class Evaluation:
             Signal: self.signal,
             Try: self.try_except,
             Finally: self.try_finally,
+            Steps: self.steps,
             Loop: self.loop,
             Gather: self.gather,
             Race: self.race,
@@ -191,6 +193,10 @@ class Evaluation:
     def try_finally(self, node: Finally, cut: bool) -> Iterator[Way]:
         for way, clean_up in itertools.product(self.block(node.body, cut), self.block(node.clean_up, cut)):
             yield self.in_order(way, clean_up, Flaw.IMPOSSIBLE)
+
+    def steps(self, node: Steps, cut: bool) -> Iterator[Way]:
+        for way in self.block(node.body, cut):
+            yield way.without_result() if way.error else way
 
     def loop(self, loop: Loop, cut: bool) -> Iterator[Way]:
         """The items' order is free, because retrying a skipped item is what a batch asks for."""
