@@ -93,7 +93,7 @@ class Drawing:
     def node(self, place: Place) -> Node:
         if place.depth < DEEPEST and self.names < ENOUGH_NAMES and self.chance(0.4 - 0.12 * place.depth):
             return self.compound(place)
-        leaves = {self.send: 12, self.own: 3, self.small_task: 3, self.enqueue: 1, self.signal: 0.7}
+        leaves = {self.send: 12, self.own: 3, self.small_task: 4, self.enqueue: 1, self.signal: 0.7}
         return self.pick(leaves)(place)
 
     def compound(self, place: Place) -> Node:
@@ -167,7 +167,8 @@ class Drawing:
         item = self.pick({self.send: 3, self.steps: 1, self.small_task: 1})
         items = tuple(item(replace(place, guarded=self.chance(0.6))) for _ in range(self.pick({2: 1, 3: 1})))
         then = self.pick({"go on": 3, "raise group": 3, "raise first": 1, "raise own": 2})
-        return Loop(self.name("errors"), items, self.pick(CATCHES), then)
+        if_errors = self.block(place) if self.chance(0.35) else ()
+        return Loop(self.name("errors"), items, self.pick(CATCHES), then, if_errors)
 
     def steps(self, place: Place) -> Steps:
         return Steps(self.name("item"), (self.send(place), self.send(replace(place, guarded=False))))
@@ -197,7 +198,10 @@ class Drawing:
         return Task(self.name("task"), body, self.pick({"call": 2, "once": 1}), on_error)
 
     def small_task(self, place: Place) -> Task:
-        body = (self.send(replace(place, undoes=False)),)
+        only_step = self.pick(
+            {self.send: 7, self.small_task: 2.5, self.reversal: 1 if place.depth < DEEPEST else 0}
+        )
+        body = (only_step(replace(place, depth=DEEPEST, undoes=False)),)
         how = self.pick({"stacked": 4, "call": 1, "once": 1})
         return Task(self.name("task"), body, how, self.pick({"retry": 1, "caller": 2}))
 

@@ -30,7 +30,7 @@ from system.programs.world import World
 from effectlog import EffectLog
 from effectlog._core.effects import doubt_policy
 
-PATIENCE = 45
+PATIENCE = 60
 """Seconds without progress, after which a program never finishes. A lease expires sooner."""
 MOST_EVENTS = 1000
 """A program with more goes round in circles."""

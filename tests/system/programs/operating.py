@@ -130,7 +130,7 @@ class Operator:
 
     def answer(self, question: QuestionRecord, task: str) -> None:
         """The history comes first, because the run resumes at once."""
-        name = re.search(r"(undo.)?(op|alert|task)\d+", question.effect_key)[0]
+        name = question.effect_key.split()[-1]  # The key of a run's step ends with its run key.
         if question.missed:
             approves = self.mode is Mode.APPROVE
             self.history.add(Kind.NOTE, name, f"question: missed {question.missed}")

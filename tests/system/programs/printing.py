@@ -191,8 +191,9 @@ class Printer:
             f"    except {loop.catches} as error:",
             f"        {loop.name}.append(error)",
         ]
-        if loop.then != "go on":
-            lines += [f"if {loop.name}:", f"    {AFTER_LOOP[loop.then].format(errors=loop.name)}"]
+        ending = [] if loop.then == "go on" else [AFTER_LOOP[loop.then].format(errors=loop.name)]
+        if loop.if_errors or ending:
+            lines += self.clause(f"if {loop.name}:", loop.if_errors, *ending)
         return lines
 
     def race(self, race: Race) -> list[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from system.programs.tree import Answer, Enqueue, Finally, Node, Own, Program, Race, Send, Task, Try
+from system.programs.tree import Answer, Enqueue, Finally, Loop, Node, Own, Program, Race, Send, Task, Try
 
 KILL = Own("own9", (Answer.KILLED_BEFORE,))
 SAVE = Own("own8", (Answer.FAILS,))
@@ -31,6 +31,18 @@ SHAPES = {
     ),
     "refund-by-enqueues": refund_or_ship(
         Enqueue(Task("task1", (Send("op2"),))), Enqueue(Task("task3", (Send("op4"),)))
+    ),
+    "refund-after-batch": program(
+        Loop(
+            "errors",
+            (Send("op1", (Answer.REFUSED,)), Send("op2")),
+            "Exception",
+            "raise group",
+            (Send("op3"),),
+        )
+    ),
+    "refund-in-inner-task": program(
+        Task("task1", (Try((SAVE,), "OwnError", (Send("op2"),), "raise"),)), Send("op3")
     ),
     "race": program(
         Race("race1", Send("op2", (Answer.SLOW,)), Send("op3"), (Send("op4"),), (Send("op5"),)),

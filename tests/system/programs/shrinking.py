@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import MISSING, fields, replace
 
-from system.programs.tree import Gather, Node, Program, Race, Timeout, find
+from system.programs.tree import Gather, Loop, Node, Program, Race, Send, Steps, Task, Timeout, find
 
 
 def smaller_programs(program: Program) -> list[Program]:
@@ -40,5 +40,8 @@ def is_block(value: object) -> bool:
 
 
 def is_valid(program: Program) -> bool:
+    items = (item for loop in find(program, Loop) for item in loop.items)
+    if not all(isinstance(item, Send | Steps | Task) for item in items):
+        return False
     gathers = any(node.how != "threads" for node in find(program, Gather))
     return program.is_async or not (gathers or any(find(program, Race | Timeout)))

@@ -30,6 +30,7 @@ ALERT = (Try((A,), "Exception", (Send("b", alert=True),), "raise"),)
 CLEAN_UP = (Finally((A,), (B,)),)
 REFUND = Try((Own("save"),), "OwnError", (A,), "raise"), B
 BATCH = (Loop("errors", (A, B), REFUSAL, "raise group"),)
+BATCH_REFUND = (Loop("errors", (A, B), REFUSAL, "raise group", (C,)),)
 RACE = (Race("race", A, B, (C,), (D,)),)
 TIMEOUT = (Try((Timeout("limit", (A, B)),), "TimeoutError", (C,)),)
 GATHER = (Finally((Gather("both", (A,), (B,), "gather"),), (C,)),)
@@ -68,6 +69,7 @@ CASES = {
     "refunded and shipped": (REFUND, "save:fails a save b =b", Verdict.UNANNOUNCED),
     "refunded and stopped": (REFUND, "save:fails a save b!rejected !failed", Verdict.STOPPED),
     "a batch retries an item": (BATCH, "a:refused b a =ab", Verdict.RIGHT),
+    "an item behind its batch's refund": (BATCH_REFUND, "a:refused b c a =ab", Verdict.UNANNOUNCED),
     "the left wins": (RACE, "a c b =c", Verdict.RIGHT),
     "the right wins": (RACE, "b d =d", Verdict.RIGHT),
     "both win": (RACE, "a b d c =c", Verdict.UNANNOUNCED),

@@ -96,6 +96,7 @@ class Loop(Node):
     items: tuple[Send | Steps | Task, ...]
     catches: Caught
     then: Literal["go on", "raise group", "raise first", "raise own"] = "go on"
+    if_errors: Block = ()
 
 
 @dataclass(frozen=True)

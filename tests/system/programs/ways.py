@@ -200,6 +200,7 @@ class Evaluation:
 
     def loop(self, loop: Loop, cut: bool) -> Iterator[Way]:
         """The items' order is free, because retrying a skipped item is what a batch asks for."""
+        reactions = self.block(loop.if_errors, cut)
         for items in itertools.product(*(self.node(item, cut) for item in loop.items)):
             way, errors = Way(), []
             for item in items:
@@ -209,14 +210,13 @@ class Evaluation:
                     way = way.raising(None)
                 elif way.error:
                     break
-            if errors and not way.error and loop.then != "go on":
-                types = {
-                    "raise group": "ExceptionGroup",
-                    "raise first": errors[0].type,
-                    "raise own": "OwnError",
-                }
+            if way.error or not errors:
+                yield way
+                continue
+            types = {"raise group": "ExceptionGroup", "raise first": errors[0].type, "raise own": "OwnError"}
+            if loop.then in types:
                 way = way.raising(Error(types[loop.then], any(error.lasting for error in errors)))
-            yield way
+            yield from (self.in_order(way, reaction, Flaw.IMPOSSIBLE) for reaction in reactions)
 
     def gather(self, node: Gather, cut: bool) -> Iterator[Way]:
         for one, other in itertools.permutations([node.left, node.right]):
