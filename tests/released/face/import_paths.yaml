@@ -1,11 +1,12 @@
-effectlog: [ActionRefused, Answered, Applied, AttemptOutcome, AttemptOver, AttemptRecord, BlockingSignal, Codec,
-  ConfigurationError, CurrentAttempt, DecodingError, Destination, DoubtChoice, DoubtRecord, EffectConflict, EffectFailed,
-  EffectHeld, EffectLog, EffectLogControl, EffectLogError, EffectLogWarning, EffectRecord, EffectRejected, EffectState,
-  EncodingError, ErrorInfo, IdempotencyConflict, JsonCodec, KeyTemplateError, LeaseLost, LimitRecord, MarkKind,
-  MarkRecord, NoSubscriber, NotApplied, NotInAttempt, NotInDoubt, QuestionRecord, Rate, Retry, Run, RunCancelled,
-  RunCancelling, RunFailed, RunHeld, RunNotFound, RunRecord, RunState, RunSummary, RunWaiting, ScheduleRecord, Signal,
-  SignalConflict, SlowDown, StoreClosed, StoreError, StoreRefused, Task, Unknown, Waiting, Worker, current_attempt,
-  current_log, current_transaction, durable_task, effect, fact, join, operation_id, signal, sleep, sleep_until]
+effectlog: [ActionRefused, Answered, Applied, AttemptOutcome, AttemptOver, AttemptRecord, BlockingSignal, BlockingWithin,
+  Codec, CodecUnavailable, ConfigurationError, CurrentAttempt, DecodingError, Destination, DoubtChoice, DoubtRecord,
+  EffectConflict, EffectFailed, EffectHeld, EffectLog, EffectLogControl, EffectLogError, EffectLogWarning, EffectRecord,
+  EffectRejected, EffectState, EncodingError, Erasure, ErrorInfo, IdempotencyConflict, JsonCodec, KeyTemplateError,
+  LeaseLost, LimitRecord, MarkKind, MarkRecord, NoSubscriber, NotApplied, NotInAttempt, NotInDoubt, QuestionRecord,
+  Rate, Retry, Run, RunCancelled, RunCancelling, RunFailed, RunHeld, RunNotFound, RunPurged, RunRecord, RunState,
+  RunSummary, RunWaiting, ScheduleRecord, Signal, SignalConflict, SlowDown, StoreClosed, StoreError, StoreRefused,
+  Task, Unknown, Waiting, Within, Worker, carry, caused_by, current_attempt, current_log, current_transaction, durable_task,
+  effect, fact, join, operation_id, signal, sleep, sleep_until]
 effectlog.agents: [tool_call_key]
 effectlog.agents.agent_run: [tool_call_key]
 effectlog.agents.langchain: [EffectlogMiddleware]
@@ -19,7 +20,7 @@ effectlog.clients.requests: [EffectKeyAdapter, carry_key]
 effectlog.clients.smtp: [stamp]
 effectlog.clients.stripe: [request_options]
 effectlog.clock: [Clock, SystemClock]
-effectlog.codec: [Codec, JsonCodec, register]
+effectlog.codec: [Codec, JsonCodec, StoredValue, register]
 effectlog.codec.classes: [register]
 effectlog.codec.json_codec: [Codec, JsonCodec]
 effectlog.codec.jsoncodec: [Codec, JsonCodec]
@@ -61,25 +62,27 @@ effectlog.runs.patience: [RunUnderWay]
 effectlog.runs.run: [Run, join]
 effectlog.runs.within: [BlockingWithin, Within]
 effectlog.store.commands: [AnswerQuestion, Ask, CancelRun, Chain, Claim, Claimed, Command, CountLookUp, CreateRuns,
-  Created, DealPlaces, Decision, Done, EffectStored, EndAttempt, Fence, FinishEffect, ForgetLimit, Guard, Limit,
-  LookAgain, Mark, MarkReleasing, MarkStored, NoteTrace, Outcome, PauseSchedule, Purge, Purged, PutSchedules, Refusal,
-  Refused, RemoveWorker, Renew, Renewed, ReopenEffect, ReportWorker, RequestOutcome, RetryRun, RunMoved, SUSPECT_CRASHES,
-  Schedule, SettleEffect, SlowDownAll, StartEffect, Subscribe, Subscription, TaskLimit, Tick, Ticked, Turn, UndoRun,
-  Undoable, Wait, Wake]
+  Created, DealPlaces, Decision, Done, EffectStored, EndAttempt, Fence, FinishEffect, ForgetLimit, Guard, KeepLimit,
+  KeyCursor, Limit, LookAgain, Mark, MarkReleasing, MarkStored, NoteOutage, NoteTrace, Outcome, PauseLimit, PauseSchedule,
+  Probing, Purge, Purged, PutSchedules, Refusal, Refused, RemoveWorker, Renew, Renewed, ReopenEffect, ReportWorker,
+  RequestOutcome, RetryRun, RunMoved, SUSPECT_CRASHES, Schedule, SettleEffect, SlowDownAll, StartEffect, Subscribe,
+  Subscription, TaskLimit, Tick, Ticked, Turn, UndoRun, Undoable, Wait, Wake]
 effectlog.store.declarations: [PauseSchedule, PutSchedules, RemoveWorker, ReportWorker, Schedule, Subscribe, Subscription]
 effectlog.store.outcomes: [Claimed, Created, Done, EffectStored, MarkStored, Outcome, Purged, Refusal, Refused,
   Renewed, RunMoved, Ticked]
 effectlog.store.postgres: [PostgresStore]
 effectlog.store.postgres.store: [PostgresStore]
 effectlog.store.protocol: [Apply, AwaitedTransactions, Backlog, BacksUp, BlockingTransactions, Concurrent, CountsDeadLetters,
-  Due, FailureRow, JoinsTransactions, ListsDoubts, ListsKeys, ListsNames, ListsOutcomes, ListsQuestions, ListsWholeRuns,
-  Liveness, OPTIONAL_READS, OpensForReading, RemembersProof, RunFilter, Store, SumsUpRuns, TO_WAKE, TellsBacklog,
-  TellsMigrations, TellsNextExpiry, TellsWhoWrites, Threaded, WorkerRow, reported_tasks, threaded]
+  Due, FailureRow, JoinsTransactions, KeepsContext, KeepsKeys, ListsDoubts, ListsKeys, ListsNames, ListsOutcomes,
+  ListsOutlines, ListsQuestions, ListsWholeRuns, Liveness, OPTIONAL_READS, OpensForReading, OrdersWork, PausesDestinations,
+  RemembersProof, RunFilter, RunOutline, Store, SumsUpRuns, TO_WAKE, TellsBacklog, TellsMigrations, TellsNextExpiry,
+  TellsWhoWrites, Threaded, WorkerRow, reported_tasks, threaded]
 effectlog.store.rate_limits: [CountLookUp, DealPlaces, ForgetLimit, Limit, SlowDownAll, Turn]
 effectlog.store.rows: [AttemptRow, EffectRow, FIRST_PLACE, LimitRow, MarkRow, NewRun, Place, Question, RequestClock,
   RunEnd, RunRow, ScheduleRow, StoredDoubt, StoredRun, StoredSummary, UnsettledEffect, Verdict, WaitRow]
 effectlog.store.rules.claims: [BusyKey, CountRunning, FindDue, FindDueKeyed, Question, Row, candidates]
 effectlog.store.rules.execute: [execute, needs]
+effectlog.store.rules.key_turns: [FindFree, FindOfKeys, WalkKeys, candidates]
 effectlog.store.rules.rate_limits: [dealt_at, put_last_places]
 effectlog.store.rules.runs: [claim]
 effectlog.store.rules.working_set: [KeyRow, WorkingSet, mark_id, needs]

@@ -638,10 +638,10 @@ effectlog.testing.CrashReport:
   is: [dataclass]
   methods:
     raise_if_unsafe: ()
-  values: [ok, problems, results, task]
+  values: [notices, ok, problems, results, task]
 effectlog.testing.CrashResult:
   is: [dataclass]
-  values: [attempts, effects, fault, problems, state]
+  values: [attempts, effects, fault, notices, problems, state]
 effectlog.testing.EffectCount:
   is: [dataclass]
   values: [accepted, requests]

@@ -33,6 +33,7 @@ STORE, EXPECTED = sys.argv[1], Path(sys.argv[2])
 PATIENCE = 60.0
 LATE = ("late", "late-decided")
 QUESTIONS = ("asked", "asked-again", "approved", "approved-last", "rejected", "rejected-last")
+OTHER_WAYS = ("other-effect", "other-run", "diverged")
 INTERRUPTED = {
     "killed-charge": app.buy_and_charge,
     "killed-cancelled": app.buy_and_charge,
@@ -167,6 +168,8 @@ def enqueue_all(log: SyncLog) -> None:
         app.trickles: ("trickle-1", "trickle-2", "trickle-3"),
         app.meets_a_pause: ("paused", "down-1", "down-2"),
         app.fails_over: ("failed-over", "all-down"),
+        app.collects: ("collected",),
+        app.diverges: OTHER_WAYS,
     }.items():
         for order in orders:
             runs.enqueue(log, task, order)
@@ -177,7 +180,8 @@ def help_the_worker(log: SyncLog) -> None:
     runs.answer("answered", {"name": "Lampe", "cents": 3})
     runs.answer("within", {"name": "Lampe", "cents": 3})
     runs.answer("answered-wrongly", {"wrong": True})
-    runs.reach("held", *QUESTIONS)
+    runs.reach("held", *QUESTIONS, *OTHER_WAYS)
+    log.approve(runs["diverged"].id, "provider:diverged/b", by="Ada")
     log.approve(runs["approved"].id, "payout:approved", by="Ada")
     log.reject(runs["rejected"].id, "payout:rejected", by="Ada", reason="zu teuer")
     runs["asked-again"].cancel()
@@ -192,10 +196,10 @@ def help_the_worker(log: SyncLog) -> None:
     runs.reach("failed", "failed", "retried", "answered-wrongly", "bereaved", "timed-out", "mislaid")
     runs.reach("held", "asked-again", "held", "held-applied", "held-not", "held-anew")
     runs.reach("waiting", "answered-last", "unanswered", "asleep", "asked-bank", "parent")
-    runs.reach("failed", "undoable", "undone", "down-1", "down-2", "all-down")
+    runs.reach("failed", "undoable", "undone", "down-1", "down-2", "all-down", "collected")
     until(lambda: log.list_runs(parent_id=runs["undone"].id, state="succeeded"))
     runs.reach("succeeded", "shared")
-    runs.reach("waiting", "sharing", "later-values", "paused", "failed-over")
+    runs.reach("waiting", "sharing", "later-values", "paused", "failed-over", "diverged")
     until(lambda: (waiting := runs["acme"].record().waiting) and waiting.kind == "signal")
     until(lambda: len(log.list_runs(state="waiting", task=app.trickles)) == 2)
     until(lambda: runs["put-off"].record().error)

@@ -80,6 +80,10 @@ ENDS = {
     ),
     "failed-over": "[111, 111, 'failed-over/b']",
     "all-down": "['all-down/a']",
+    "collected": "'all sent'",
+    "other-effect": "'other-effect/b'",
+    "other-run": "'other-run/b'",
+    "diverged": "'diverged/b'",
     "acme": "['code of acme', 'run of acme', 'acme']",
     "acme/step": "'served acme'",
 }
@@ -176,7 +180,7 @@ def test_a_command_fails_on_what_is_stored(sample: Path, store: str, tmp_path: P
     terminal, runs = Terminal(tmp_path, store), expected(sample)["runs"]
     first = (
         "was up to date"
-        if sample.parent.name in ("b95408f", "ac49cf5", "9de017a")
+        if sample.parent.name in ("b95408f", "ac49cf5", "9de017a", "24a55f9")
         else "is brought up to date by 00"
     )
     assert f"the schema {first}" in terminal.inside("migrate").out
