@@ -192,7 +192,8 @@ def test_a_mail_to_the_staff_is_no_fallback(log, server, recwarn, how):
             raise
 
     with override_settings(ADMINS=["ann@example.com"] if django.VERSION >= (6,) else [("Ann", *ANN)]):
-        attempt(log, reported)
+        for _ in range(2):
+            attempt(log, reported)
     assert (len(server.sent), warned(recwarn, "final=")) == (1, how == "send_mail")
 
 

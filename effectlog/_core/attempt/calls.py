@@ -29,6 +29,8 @@ class InFlight(Struct, eq=False):
     _lock: threading.RLock
     task: asyncio.Task[Any] | None
     """The asyncio task that makes the call or its request, or None for a sync call."""
+    caller: asyncio.Task[Any] | None = None
+    """The asyncio task that awaits the call, even while another makes its request."""
     due_at: float | None = None
     """The request's deadline, in monotonic time minus the lease's ``pause_credit``."""
     left_behind: bool = False
@@ -98,7 +100,7 @@ class Calls:
         with self._lock:
             other = self.in_flight.get(key)
             if other is None:
-                self.in_flight[key] = InFlight(self._lock, task)
+                self.in_flight[key] = InFlight(self._lock, task, task)
                 self.moved_at = time.monotonic()
             return other
 

@@ -114,7 +114,7 @@ async def _missed(attempt: Attempt, key: str, name: str, tried: Place | None, is
             while (found := missed()) and _may_catch_up(attempt, is_async):
                 await Sleep(attempt, _POLL)
                 attempt.check_open()
-            if not (found and may_be_item and others_at_work(attempt, earlier.waiting)):
+            if not (found and may_be_item and _seems_queued(attempt)):
                 return found
         earlier.has_queue = True
         return []
@@ -126,6 +126,12 @@ def _has_company(attempt: Attempt) -> bool:
     """Whether other work may still reach a step. Any bound call counts, because a pool hides its queue."""
     idle = [*attempt.journal.earlier_steps.waiting, *attempt.resting.callers()]
     return attempt.body.bound_calls > 0 or others_at_work(attempt, idle)
+
+
+def _seems_queued(attempt: Attempt) -> bool:
+    """Whether other work is outside any effect call, where it may be waiting for this call's place."""
+    in_calls = [call.caller for call in list(attempt.calls.in_flight.values()) if call.caller]
+    return others_at_work(attempt, [*attempt.journal.earlier_steps.waiting, *in_calls])
 
 
 def _may_catch_up(attempt: Attempt, is_async: bool) -> bool:

@@ -200,6 +200,27 @@ async def test_a_branch_warns_once_its_sibling_has_ended(
     assert [applied for _, _, applied in alarms] == [["old"]]
 
 
+async def test_a_siblings_slow_request_hides_no_other_way(log: EffectLog, alarms: list[Any]) -> None:
+    shipped = asyncio.Event()
+
+    @effect(key="slow", after_doubt=True)
+    async def slow() -> None:
+        await shipped.wait()
+
+    async def ship() -> None:
+        await send_async("new")
+        shipped.set()
+
+    async def order() -> None:
+        if is_first():
+            await send_async("old")
+            current.interrupt()
+        await asyncio.gather(ship(), slow())
+
+    await log.run(task(order))
+    assert [applied for _, _, applied in alarms] == [["old"]]
+
+
 async def test_a_signal_that_has_replaced_the_effect_is_a_step(log: EffectLog, providers: Providers) -> None:
     @signal(key="cash")
     def cash() -> str:

@@ -44,10 +44,12 @@ def test_the_earlier_build_reads_the_same(not_yet_made: str, tmp_path: Path) -> 
     run("fill_store.py", not_yet_made, "expected.json.gz", environment=dict(os.environ), COMPAT_MAKING="1")
     found = json.loads(run("-c", READ, not_yet_made, environment=environment_of(SECOND)))
     written = expected(tmp_path)
-    # That build lacks the tags of these values, as docs/upgrading.md says, and the field ``followed_by``.
+    # That build lacks the tags of these values, as docs/upgrading.md says, and two later fields.
     (later,) = (run_id for run_id, run in written["runs"].items() if run["idempotency_key"] == "later-values")
     assert found["runs"][later]["state"] == written["runs"].pop(later)["state"]
-    assert [path for path in differences(written, found) if not path.endswith("/followed_by")] == []
+    assert [
+        path for path in differences(written, found) if not path.endswith(("/followed_by", "/missed"))
+    ] == []
 
 
 # Danger: today's build takes a wrong answer back, and 6eef58e, after a deploy that was taken back, sends
