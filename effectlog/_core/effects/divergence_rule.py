@@ -60,10 +60,12 @@ def missed_steps(intent: Intent, ahead: Sequence[Step], *, strict: bool) -> list
     """
     if not strict and _seems_independent(intent, ahead):
         return []
+    # Another function before a group of errors may be an item's second step, or a refund after the loop.
+    excused = intent.excused if strict else max(intent.excused, intent.collected)
 
     def since(place: Place) -> list[Step]:
-        first = bisect_left(ahead, max(place, (intent.excused + 1, -math.inf)), key=lambda step: step.place)
-        return list(islice((step for step in ahead[first:] if _counts(step, intent, strict)), MOST_NAMED + 1))
+        first = bisect_left(ahead, max(place, (excused + 1, -math.inf)), key=lambda step: step.place)
+        return list(islice((step for step in ahead[first:] if _counts(step, intent)), MOST_NAMED + 1))
 
     if intent.tried is None:
         return since(START if strict else intent.resumed_at)
@@ -81,9 +83,7 @@ def _seems_independent(intent: Intent, ahead: Sequence[Step]) -> bool:
     return intent.in_batch and intent.tried is None and any(step.name == intent.name for step in ahead)
 
 
-def _counts(step: Step, intent: Intent, strict: bool) -> bool:
-    is_alike = step.name == intent.name
-    # Another function may be an item's second step, or a refund that follows the loop.
-    if step.place[0] <= intent.collected and (is_alike or not strict):
-        return False
-    return not step.minor or (intent.followed and not is_alike)
+def _counts(step: Step, intent: Intent) -> bool:
+    if step.name == intent.name:
+        return not step.minor and step.place[0] > intent.collected
+    return not step.minor or intent.followed
