@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 
 from system.programs.history import Event, Kind
-from system.programs.tree import Program, Send, find
+from system.programs.tree import Enqueue, Program, Send, find
 from system.programs.ways import Evaluation, Flaw, Way
 
 
@@ -43,10 +43,18 @@ def judge(program: Program, events: list[Event]) -> Verdict:
 
 def single_ways(program: Program, events: list[Event]) -> list[Way]:
     """Return the ways that account for every applied operation."""
-    evaluation = Evaluation(events)
+    evaluation = Evaluation(without_idle_children(program, events))
     applied = evaluation.applied_at.keys() - {send.name for send in find(program, Send) if send.alert}
     ways = evaluation.node(program.main, cut=False)
     return [way for way in ways if way.applied == applied and Flaw.IMPOSSIBLE not in way.flaws]
+
+
+def without_idle_children(program: Program, events: list[Event]) -> list[Event]:
+    """An enqueue counts as an operation only if its run has applied one."""
+    applied = {event.name for event in events if event.kind == Kind.APPLIED}
+    children = (enqueue.task for enqueue in find(program, Enqueue))
+    idle = {child.name for child in children if applied.isdisjoint(send.name for send in find(child, Send))}
+    return [event for event in events if event.kind != Kind.APPLIED or event.name not in idle]
 
 
 def before_second_way(program: Program, events: list[Event]) -> list[Event]:

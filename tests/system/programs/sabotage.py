@@ -17,7 +17,7 @@ SABOTAGES = {
     "no-divergence-check": ("divergence", "missed_steps", lambda *_, **__: []),
     "refused-resend-is-not-sent": ("after_error", "follows_lost_answer", lambda _: False),
     "runs-are-no-steps": ("earlier_steps.EarlierSteps", "_runs", lambda *_: ()),
-    "runs-need-no-approval": ("divergence", "ask_before_run", lambda *_: None),
+    "runs-need-no-approval": ("divergence", "ask_about_step", lambda *_: None),
     "no-replay-of-refusals": ("fail_over", "recorded_refusals", lambda _: {}),
     "no-replay-of-results": ("call.Call", "replay", send_again),
     "every-doubt-is-resent": ("doubt_policy", "decide", lambda *_, **__: doubt_policy.Resend()),

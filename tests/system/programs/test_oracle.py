@@ -39,6 +39,7 @@ INNER = (Try((Task("inner", (A,)),), REFUSAL, (B,)),)
 ONCE = (Try((Task("inner", (A,), "once"),), REFUSAL, (B,)),)
 UNDO = (Task("inner", (Send("a", undo=C), B), on_error="undo"),)
 CHILD = Enqueue(Task("child", (A,))), B
+CHILD_REFUND = (Try((B,), REFUSAL, CHILD[:1], "raise"),)
 
 CASES = {
     "no fault": (SEQUENCE, "a b =ab", Verdict.RIGHT),
@@ -84,6 +85,8 @@ CASES = {
     "a forgotten undo": (UNDO, "a b:declined !failed", Verdict.INCOMPLETE),
     "work behind an undo": (UNDO, "a b:refused c b =ab", Verdict.UNANNOUNCED),
     "a child comes late": (CHILD, "child b a =b", Verdict.RIGHT),
+    "a child refunds": (CHILD_REFUND, "b:refused child b a =b", Verdict.UNANNOUNCED),
+    "a child fails to refund": (CHILD_REFUND, "b:refused child a:declined b =b", Verdict.RIGHT),
     "a child is lost": (CHILD, "child b =b", Verdict.INCOMPLETE),
 }
 """``a`` succeeds, ``a:lost`` gets that answer, ``a!denied`` is that kind of event, and ``=ab`` is the result."""

@@ -1,0 +1,128 @@
+"""Danger: some program that no test's author has thought of pays twice, or never finishes."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from support.platforms import not_on_windows
+from system.programs.drawing import draw
+from system.programs.operating import Mode
+from system.programs.oracle import FAULTS, Verdict
+from system.programs.sabotage import SABOTAGES
+from system.programs.shapes import SHAPES
+from system.programs.tree import Loop, Program, find
+
+pytestmark = [pytest.mark.slow, not_on_windows("Windows has no fork")]
+
+TESTS = Path(__file__).parents[2]
+PINNED = [
+    (Mode.REJECT, "sqlite", "0:50"),
+    (Mode.REJECT, "sqlite", "50:100"),
+    (Mode.APPROVE, "sqlite", "100:140"),
+    (Mode.WARN, "sqlite", "140:200"),
+    (Mode.REJECT, "postgres", "200:215"),
+    (Mode.WARN, "postgres", "215:225"),
+]
+NIGHTLY = [
+    pytest.param(mode, store, seeds, marks=[pytest.mark.long, pytest.mark.timeout(3600)])
+    for mode in Mode
+    for store, seeds in [
+        ("sqlite", "1000:1500"),
+        ("sqlite", "1500:2000"),
+        ("sqlite", "2000:2500"),
+        ("sqlite", "2500:3000"),
+        ("postgres", "3000:3200"),
+    ]
+]
+NOTICED = {
+    "no-divergence-check": ("87", Mode.REJECT, Verdict.UNANNOUNCED),
+    "runs-are-no-steps": ("87", Mode.REJECT, Verdict.UNANNOUNCED),
+    "runs-need-no-approval": ("101", Mode.REJECT, Verdict.UNANNOUNCED),
+    "no-replay-of-results": ("2", Mode.WARN, Verdict.TWICE),
+    "every-doubt-is-resent": ("9", Mode.WARN, Verdict.TWICE),
+    # The divergence check still warns of these two.
+    "refused-resend-is-not-sent": ("1171", Mode.WARN, Verdict.ANNOUNCED),
+    "no-replay-of-refusals": ("15", Mode.WARN, Verdict.ANNOUNCED),
+}
+"""For each sabotage, the seed of a program without concurrency, a mode, and the verdict that it then gets."""
+
+
+@pytest.fixture
+def execute(tmp_path: Path):
+    """Use the command line, because pytest's own process has threads and can't fork safely."""
+
+    def execute(*arguments: str) -> dict[str, tuple[str, str]]:
+        report = tmp_path / "report.json"
+        report.unlink(missing_ok=True)
+        command = [sys.executable, "-m", "system.programs", "--jobs=3", f"--report={report}", *arguments]
+        paths = os.pathsep.join(map(str, [TESTS.parent, TESTS]))
+        with subprocess.Popen(command, env=os.environ | {"PYTHONPATH": paths}, process_group=0) as process:
+            try:
+                process.wait()
+            finally:
+                with suppress(ProcessLookupError):  # At the time limit, its own children must end too.
+                    os.killpg(process.pid, signal.SIGKILL)
+        return json.loads(report.read_text())
+
+    return execute
+
+
+def has_known_limit(program: Program, mode: Mode) -> bool:
+    """A refund before an ExceptionGroup looks like one more item of the batch, as docs/limits.md says."""
+    refunds = any(loop.if_errors and loop.then == "raise group" for loop in find(program, Loop))
+    return refunds and (mode is Mode.WARN or program.shares_functions)
+
+
+@pytest.mark.parametrize(("mode", "store", "seeds"), PINNED + NIGHTLY)
+def test_no_program_pays_twice_unannounced_or_hangs(execute, mode: Mode, store: str, seeds: str) -> None:
+    report = execute(seeds, f"--mode={mode}", f"--store={store}")
+    faults = [
+        story
+        for seed, (verdict, story) in report.items()
+        if verdict in FAULTS
+        and not (verdict == Verdict.UNANNOUNCED and has_known_limit(draw(int(seed)), mode))
+    ]
+    assert not faults, "\n".join(faults)
+    # A product that failed or stopped every run would have no fault either.
+    assert sum(verdict == Verdict.RIGHT for verdict, _ in report.values()) > len(report) / 2
+
+
+@pytest.mark.parametrize("mode", Mode)
+def test_each_known_shape_is_prevented_or_announced(execute, mode: Mode) -> None:
+    noticed = Verdict.STOPPED if mode is Mode.REJECT else Verdict.ANNOUNCED
+    allowed = {
+        "refused-resend": [Verdict.RIGHT],
+        "declared-fail-over": [Verdict.RIGHT],
+        "refund-after-batch": [Verdict.UNANNOUNCED if mode is Mode.WARN else noticed],  # The known limit.
+        "race": [noticed, Verdict.RIGHT],  # On a busy machine, the slow request may win both times.
+    }
+    for shape, (verdict, story) in execute(*SHAPES, f"--mode={mode}").items():
+        assert verdict in allowed.get(shape, [noticed]), story
+
+
+@pytest.mark.parametrize("sabotage", SABOTAGES)
+def test_the_oracle_notices_a_broken_product(execute, sabotage: str) -> None:
+    seed, mode, expected = NOTICED[sabotage]
+    verdict, story = execute(seed, f"--mode={mode}", f"--sabotage={sabotage}")[seed]
+    assert verdict == expected, story
+
+
+@pytest.mark.parametrize("mode", [Mode.WARN, Mode.REJECT])
+def test_the_same_programs_pass_without_sabotage(execute, mode: Mode) -> None:
+    seeds = [seed for seed, its_mode, _ in NOTICED.values() if its_mode is mode]
+    for verdict, story in execute(*seeds, f"--mode={mode}").values():
+        assert verdict in (Verdict.RIGHT, Verdict.STOPPED), story
+
+
+def test_shrinking_keeps_the_verdict_and_drops_the_rest(execute, capfd: pytest.CaptureFixture[str]) -> None:
+    execute("refund-by-tasks", "--shrink")
+    printed = capfd.readouterr().out
+    assert f"--mode warn: {Verdict.ANNOUNCED}" in printed
+    assert (printed.count("@durable_task"), printed.count("@effect")) == (1, 2)
