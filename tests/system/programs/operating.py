@@ -1,4 +1,4 @@
-"""One process of a program: its caller or worker, and a truthful operator who sees the main run to its end."""
+"""One process of a program: its caller or worker, and a truthful operator who sees it through."""
 
 from __future__ import annotations
 

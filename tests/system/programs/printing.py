@@ -1,4 +1,4 @@
-"""Prints a program as the Python module that is executed. A task returns the operations that it saw succeed."""
+"""Prints a program as a Python module. A task returns the operations that it saw succeed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Known programs that take two ways unless effectlog steps in. They stay the same when the drawing changes."""
+"""Known programs that take two ways unless effectlog steps in. They depend on no seed."""
 
 from __future__ import annotations
 

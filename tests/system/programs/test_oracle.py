@@ -89,7 +89,7 @@ CASES = {
     "a child fails to refund": (CHILD_REFUND, "b:refused child a:declined b =b", Verdict.RIGHT),
     "a child is lost": (CHILD, "child b =b", Verdict.INCOMPLETE),
 }
-"""``a`` succeeds, ``a:lost`` gets that answer, ``a!denied`` is that kind of event, and ``=ab`` is the result."""
+"""``a`` succeeds, ``a:lost`` gets that answer, ``a!denied`` is that event, and ``=ab`` is the result."""
 
 
 def events_of(word: str) -> list[Event]:

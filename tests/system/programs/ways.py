@@ -1,7 +1,7 @@
 """Evaluates a tree to every way that bare Python could take, given the answers that were really given.
 
-It knows nothing of effectlog. A way executes each node at most once, and picks one of the node's answers. That
-answer must agree with the destination: an operation that was applied can't have been refused.
+It knows nothing of effectlog. A way executes each node at most once, and picks one of the node's answers.
+That answer must agree with the destination: an operation that was applied can't have been refused.
 """
 
 from __future__ import annotations
