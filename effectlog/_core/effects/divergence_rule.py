@@ -40,9 +40,7 @@ class Intent(NamedTuple):
     followed: bool = False
     """Whether the task has gone on to another step after its error."""
     excused: int = 0
-    """The steps up to this attempt were reported already."""
-    collected: int = 0
-    """The latest attempt that has raised its error in a group, as a loop does to have it sent again."""
+    """The steps up to this attempt were reported already, or were only a loop's other items."""
 
     # The next three suggest that the missed steps are a batch's other items. None of them is proof.
     concurrent: bool = False
@@ -60,11 +58,9 @@ def missed_steps(intent: Intent, ahead: Sequence[Step], *, strict: bool) -> list
     """
     if not strict and _seems_independent(intent, ahead):
         return []
-    # Another function before a group of errors may be an item's second step, or a refund after the loop.
-    excused = intent.excused if strict else max(intent.excused, intent.collected)
 
     def since(place: Place) -> list[Step]:
-        first = bisect_left(ahead, max(place, (excused + 1, -math.inf)), key=lambda step: step.place)
+        first = bisect_left(ahead, max(place, (intent.excused + 1, -math.inf)), key=lambda step: step.place)
         return list(islice((step for step in ahead[first:] if _counts(step, intent)), MOST_NAMED + 1))
 
     if intent.tried is None:
@@ -84,6 +80,4 @@ def _seems_independent(intent: Intent, ahead: Sequence[Step]) -> bool:
 
 
 def _counts(step: Step, intent: Intent) -> bool:
-    if step.name == intent.name:
-        return not step.minor and step.place[0] > intent.collected
-    return not step.minor or intent.followed
+    return not step.minor or (intent.followed and step.name != intent.name)

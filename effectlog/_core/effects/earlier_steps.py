@@ -95,9 +95,10 @@ class EarlierSteps:
         self._attempt = attempt
         self._starts = sorted(one.started_at for one in attempt.run.attempts[:-1])
         self._followed = {key for key, _, _ in way_marks(marks, "followed")}
-        self._collected = dict(sorted((key, number) for key, number, _ in way_marks(marks, "collected")))
-        self._excused = dict(sorted((key, number - 1) for key, number, _ in way_marks(marks, "diverged")))
-        self.reported = max(self._excused.values(), default=0)
+        collected = [(key, number) for key, number, _ in way_marks(marks, "collected")]
+        diverged = [(key, number - 1) for key, number, _ in way_marks(marks, "diverged")]
+        self._in_batch, self._excused = bool(collected), dict(sorted(collected + diverged))
+        self.reported = max((number for _, number in diverged), default=0)
         """The steps up to this attempt concern no new step, because the run has taken another way since."""
         self.runs: dict[str, Place] = {}
         """When each of the task's runs was started, by its step's key."""
@@ -196,15 +197,9 @@ class EarlierSteps:
         self.reported = self._excused[key] = self._attempt.fence.attempt - 1
 
     def intent(self, key: str, name: str, tried: Place | None) -> Intent:
-        return Intent(
-            name,
-            tried,
-            followed=key in self._followed,
-            excused=self.reported if tried is None else self._excused.get(key, 0),
-            collected=self._collected.get(key, 0),
-            resumed_at=self.resumed_at,
-            in_batch=bool(self._collected),
-        )
+        excused = self.reported if tried is None else self._excused.get(key, 0)
+        followed = key in self._followed
+        return Intent(name, tried, followed, excused, resumed_at=self.resumed_at, in_batch=self._in_batch)
 
 
 def _in_order(steps: Iterable[Step]) -> dict[str, Step]:

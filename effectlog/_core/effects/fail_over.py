@@ -17,6 +17,7 @@ from typing import Any, Literal
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from effectlog._base.error_info import text_of, with_causes
+from effectlog._base.internals.callers import users_site
 from effectlog._base.model import EffectState, MarkKind
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_task
@@ -216,7 +217,8 @@ class Refusals:
         with self._lock:
             if call.not_applied:
                 self._new.setdefault(key, []).append(fields)
-            failure = Failure(next(self._numbers), key, self._attempt.body.is_main_caller, mark is not None)
+            in_body = self._attempt.body.is_main_caller
+            failure = Failure(next(self._numbers), key, in_body, mark is not None, site=users_site())
             self._first.setdefault(key, failure)
             if mark is None and _is_passed(call):
                 self._unfollowed[failure.at] = key
@@ -238,7 +240,8 @@ class Refusals:
         with self._lock:
             known = map(self._failure_of, () if handled is None else with_causes(handled))
             handles = [failure.at for failure in known if failure is not None]
-            self._steps.append(step := Step(next(self._numbers), key, attempt.body.is_main_caller, handles))
+            step = Step(next(self._numbers), key, attempt.body.is_main_caller, handles, site=users_site())
+            self._steps.append(step)
             marks = self._mark_followed(step)
             self._reached.add(what)
             self._latest = None
@@ -334,7 +337,7 @@ class Refusals:
             for step in self._steps
             if step.key is None or step.key in applied
         ]
-        decision = decide(refusals, steps, self.ending)
+        decision = decide(refusals, steps, self.ending, strict=attempt.task.holds_divergence)
         for key in decision.collected:
             post_mark(attempt, way_mark(attempt, "collected", key))
         for key in decision.resend:

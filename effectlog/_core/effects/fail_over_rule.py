@@ -7,7 +7,9 @@ to get the effect sent, replaying the refusal would drop it. How the attempt end
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
+from functools import cache
 from itertools import takewhile
 from typing import NamedTuple
 
@@ -25,6 +27,8 @@ class Failure(NamedTuple):
     """Whether an earlier attempt may have applied a later step, which this one didn't reach."""
     grouped: bool = False
     """Whether the task has raised it in an exception group, which names all that the task wants sent."""
+    site: int = 0
+    """Where the task has made the call."""
 
 
 class Step(NamedTuple):
@@ -37,6 +41,7 @@ class Step(NamedTuple):
     handles: Collection[int] = ()
     """The failures in whose handlers the step began."""
     in_doubt: bool = False
+    site: int = 0
 
 
 class Decision(NamedTuple):
@@ -47,11 +52,13 @@ class Decision(NamedTuple):
     uses_try: bool
 
 
-def decide(refusals: Sequence[Failure], steps: Sequence[Step], ending: Sequence[Failure]) -> Decision:
+def decide(
+    refusals: Sequence[Failure], steps: Sequence[Step], ending: Sequence[Failure], *, strict: bool
+) -> Decision:
     """Decide about each effect that has a recorded refusal.
 
     ``refusals`` has the first failure of each such effect in this attempt. ``ending`` has the failures that
-    the task has raised or wrapped, and is empty for an error of its own.
+    the task has raised or wrapped, and is empty for an error of its own. ``strict`` takes no guess for proof.
     """
     key_at = {last.at: last.key for last in ending}
     named = set(key_at.values())
@@ -66,9 +73,23 @@ def decide(refusals: Sequence[Failure], steps: Sequence[Step], ending: Sequence[
     doubts = [step for step in steps if step.in_doubt]
     replaced = {key_at[at] for step in steps for at in step.handles if key_at.get(at, step.key) != step.key}
     replaced |= {refusal.key for refusal in refusals if refusal.overtaken or any(_since(refusal, doubts))}
-    collected = [last.key for last in ending if last.grouped and last.key and last.key not in replaced]
+    collected = [key for key in _items(ending, steps, strict) if key and key not in replaced]
     # Without a try for a new refusal, two effects could take turns at being replayed for ever.
     return Decision(resend, collected, uses_try=left_new or not any(last.replayed for last in ending))
+
+
+def _items(ending: Sequence[Failure], steps: Sequence[Step], strict: bool) -> Iterator[str]:
+    """Yield the grouped failures that only other items have followed, and nothing like a refund."""
+    uses = Counter(step.site for step in steps)
+
+    @cache
+    def last_other(site: int) -> int:
+        others = [step for step in steps if not (step.in_body and step.site == site)]
+        if not strict:  # It may be each item's second step, or a sibling's.
+            others = [step for step in others if uses[step.site] == 1 and step.site != site]
+        return others[-1].at if others else -1
+
+    return (one.key for one in ending if one.grouped and one.at > last_other(one.site))
 
 
 def _since(failure: Failure, steps: Sequence[Step]) -> Iterator[Step]:

@@ -114,6 +114,21 @@ async def races(keep: Callable[[str], str]) -> None:
     current.interrupt()
 
 
+def refunds_after_a_loop() -> None:
+    def request(name: str) -> None:
+        send(name)
+
+    current.errors.setdefault("new", [ConnectionRefusedError()])
+    errors = []
+    try:
+        request("new")
+    except ConnectionRefusedError as error:
+        errors.append(error)
+    if errors:
+        request("old")
+        raise ExceptionGroup("unsent", errors)
+
+
 def cleans_up_in_a_pool() -> None:
     with ThreadPoolExecutor(2) as pool:
         pool.submit(current_attempt().bind(cleans_up)).result()
@@ -131,6 +146,7 @@ SHAPES = {
     "race": buys_from_the_winner,
     "refund": lambda: refunds(send),
     "finally": cleans_up,
+    "group": refunds_after_a_loop,
     "fail-over": fails_over_and_raises,
     "thread": refunds_on_a_thread,
     "pool": cleans_up_in_a_pool,
@@ -169,7 +185,7 @@ async def test_only_an_approval_sends_the_request(
     if verb == "approve" or shape == "fail-over":
         await log.run(pays)
     else:
-        error = "ConnectionRefusedError" if shape in ("finally", "pool") else "EffectRejected"
+        error = "ConnectionRefusedError" if shape in ("finally", "pool", "group") else "EffectRejected"
         with pytest.raises(RunFailed, match=error):
             await log.run(pays)
     assert (providers.applied, alarms) == (applied, [])
@@ -492,12 +508,17 @@ async def test_a_branch_waits_for_its_siblings_replay(log: EffectLog, alarms: li
 async def test_a_loop_that_raises_a_group_sends_its_items_again(
     log: EffectLog, alarms: list[Any], mode: str, steps: str, error: type[Exception]
 ) -> None:
-    def mail_all() -> None:
+    @effect(key="{name}", not_applied=ConnectionRefusedError)
+    async def send_async(name: str) -> None:
+        await asyncio.to_thread(current.request, name)  # So the error is thrown into a suspended coroutine.
+
+    async def mail_all() -> None:
         errors = []
         for name in "abcd":
             try:
-                for step in steps:
-                    send(name + step)
+                await send_async(name + "1")
+                if "2" in steps:
+                    await send_async(name + "2")
             except error as caught:
                 errors.append(caught)
         if errors:

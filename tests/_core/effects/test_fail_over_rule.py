@@ -82,7 +82,27 @@ def test_which_effects_are_sent_again(name: str) -> None:
             handles = [latest[one].at for one in handlers]
             steps.append(Step(at, key, "~" not in word, handles, f"{key}?" in history.split()))
     ending = [latest[key]._replace(grouped="[" in raised) for key in raised.strip("[]").split()]
-    decision = decide([*refusals.values()], steps, ending)
+    decision = decide([*refusals.values()], steps, ending, strict=False)
     assert " ".join(decision.resend) == expected
     assert " ".join(decision.collected) == COLLECTED.get(name, "")
     assert decision.uses_try == (name not in WITHOUT_A_TRY)
+
+
+@pytest.mark.parametrize(
+    # The sites of the steps that follow a failure at site 1, and whether all are its loop's.
+    ("sites", "in_body", "by_default", "strictly"),
+    [
+        ([1], True, True, True),
+        ([1, 1, 2], True, False, False),
+        ([1, 2, 1, 2], True, True, False),
+        ([1], False, True, False),
+    ],
+    ids=["another item", "a refund after the loop", "items of two steps", "a sibling"],
+)
+def test_a_group_excuses_only_the_loops_own_steps(
+    sites: list[int], in_body: bool, by_default: bool, strictly: bool
+) -> None:
+    failed = [Failure(0, "a", in_body, grouped=True, site=1)]
+    steps = [Step(at, str(at), in_body, site=site) for at, site in enumerate(sites, 1)]
+    found = [bool(decide(failed, steps, failed, strict=strict).collected) for strict in (False, True)]
+    assert found == [by_default, strictly]

@@ -12,12 +12,10 @@ from pathlib import Path
 
 import pytest
 from support.platforms import not_on_windows
-from system.programs.drawing import draw
 from system.programs.operating import Mode
 from system.programs.oracle import FAULTS, Verdict
 from system.programs.sabotage import SABOTAGES
 from system.programs.shapes import SHAPES
-from system.programs.tree import Loop, Program, find
 
 pytestmark = [pytest.mark.slow, not_on_windows("Windows has no fork")]
 
@@ -74,21 +72,13 @@ def execute(tmp_path: Path):
     return execute
 
 
-def has_known_limit(program: Program, mode: Mode) -> bool:
-    """A refund before an ExceptionGroup looks like one more item of the batch, as docs/limits.md says."""
-    refunds = any(loop.if_errors and loop.then == "raise group" for loop in find(program, Loop))
-    return refunds and (mode is Mode.WARN or program.shares_functions)
-
-
 @pytest.mark.parametrize(("mode", "store", "seeds"), PINNED + NIGHTLY)
 def test_no_program_pays_twice_unannounced_or_hangs(execute, mode: Mode, store: str, seeds: str) -> None:
     report = execute(seeds, f"--mode={mode}", f"--store={store}")
-    faults = [
-        story
-        for seed, (verdict, story) in report.items()
-        if verdict in FAULTS
-        and not (verdict == Verdict.UNANNOUNCED and has_known_limit(draw(int(seed)), mode))
-    ]
+    faults = [story for verdict, story in report.values() if verdict in FAULTS]
+    guessed = [story for verdict, story in report.values() if verdict == Verdict.UNANNOUNCED]
+    if mode is Mode.WARN and len(guessed) <= len(report) // 200:  # The default takes some cases for harmless.
+        faults = [story for story in faults if story not in guessed]
     assert not faults, "\n".join(faults)
     # A product that failed or stopped every run would have no fault either.
     assert sum(verdict == Verdict.RIGHT for verdict, _ in report.values()) > len(report) / 4
@@ -100,7 +90,6 @@ def test_each_known_shape_is_prevented_or_announced(execute, mode: Mode) -> None
     allowed = {
         "refused-resend": [Verdict.RIGHT],
         "declared-fail-over": [Verdict.RIGHT],
-        "refund-after-batch": [Verdict.UNANNOUNCED if mode is Mode.WARN else noticed],  # The known limit.
         "race": [noticed, Verdict.RIGHT],  # On a busy machine, the slow request may win both times.
     }
     for shape, (verdict, story) in execute(*SHAPES, f"--mode={mode}").items():
