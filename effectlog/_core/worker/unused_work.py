@@ -181,7 +181,8 @@ def _report_unclaimed(attempt: Attempt) -> None:
     warn(
         f"run {attempt.run_id}, attempt {attempt.fence.attempt} of task {attempt.task.name} did not call "
         f"effects that an earlier attempt recorded: {'; '.join(parts)}. If their keys were changed, check "
-        "the destination for duplicates, and restore the keys for the runs that exist",
+        "the destination for duplicates, and restore the keys for the runs that exist. If the task has "
+        "taken another branch, check its result, which leaves those effects out",
         attempt.task.function,
         **attempt.extra,
     )
