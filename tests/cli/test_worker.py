@@ -93,8 +93,10 @@ class Edit(NamedTuple):
 
 EDITS = {
     "an unrelated line": Edit("HERE =", "# A comment.\nLIMIT = 10\n\nHERE =", "abcd", "abcd"),
-    "an effect before": Edit('[send("a"),', '[send("new"), send("a"),', "newabcd", "abnewcd"),
-    "an effect between": Edit('"), send("b")', '"), send("new"), send("b")', "anewbcd", "abnewcd"),
+    "an effect before": Edit('[send("a"),', '[send("new"), send("a"),', "newabcd", "abnewcd", ("send:a",)),
+    "an effect between": Edit(
+        '"), send("b")', '"), send("new"), send("b")', "anewbcd", "abnewcd", ("send:b",)
+    ),
     "an effect less": Edit(', send("b")', "", "acd", "abcd", ("send:b",)),
     "another order": Edit('send("a"), send("b")', 'send("b"), send("a")', "bacd", "abcd"),
     "another key": Edit('"send:{what}"', '"post:{what}"', "abcd", "abcd", ("send:a",)),

@@ -146,9 +146,12 @@ def test_a_body_pays_in_another_way_between_two_look_ups() -> None:
         "attempt 2 has waited until what was sent has settled",
         "the caller in attempt 2 is cancelled",
         "attempt 2 reads the effect anew",
+        "CountLookUp of attempt 2 lands",  # A cancellation waits for the look-up that is due.
+        "attempt 2 asks who is dead",
+        "the look-up of attempt 2 finds nothing",
     ]
     game, world = follow(Scope(LOOKED_UP_BESIDE, 2, 1, left=(0, 0, 0, 1, 0)), story)
-    assert isinstance(game.owner_states[world.actors[1].owner].stop, Parked)
+    assert isinstance(game.owner_states[world.actors[1].owner].stop, Held)  # The first owner may be alive.
 
 
 def test_an_error_beside_an_approved_call_is_tried_for_ever() -> None:
