@@ -80,7 +80,7 @@ async def check_run(
 def check_return(attempt: Attempt) -> None:
     """Like ``check_run``, before a result goes to a calling run, whose next request would rest on it."""
     earlier, task, key = attempt.journal.earlier_steps, attempt.task, "run:return"
-    if earlier is not None and attempt.run.parent_id is not None and attempt.stop is None:
+    if earlier is not None and attempt.run.parent_id is not None:
         missed = missed_steps(
             earlier.intent(key, task.name, None), earlier.ahead(), strict=task.holds_divergence
         )

@@ -286,11 +286,13 @@ class AttemptExecutor:
                 value.close()
             problem = "is a sync function and returned an awaitable; declare it with 'async def'"
             return BodyResult(error=ConfigurationError(f"task {self.attempt.task.name} {problem}"))
+        if self._disturbed or self.attempt.body.refused:
+            return BodyResult(value=value, disturbed=True)
         try:
             check_return(self.attempt)
         except (EffectLogControl, EffectRejected) as error:
             return BodyResult(error=error, disturbed=is_control(error))
-        return BodyResult(value=value, disturbed=self._disturbed or self.attempt.body.refused)
+        return BodyResult(value=value)
 
     def _interrupt_soon(self, stop: Stop) -> None:
         """Schedule the body's interruption from any thread."""

@@ -34,6 +34,7 @@ from effectlog import (
     fact,
     signal,
 )
+from effectlog._core.context import attempt_or_none
 
 __all__ = ["log", "providers", "store"]
 
@@ -443,6 +444,19 @@ async def test_an_inner_task_that_returns_on_another_way_is_held(
     with suppress(RunFailed):
         await log.run(outer)
     assert providers.applied == applied
+
+
+async def test_a_shutdown_lets_no_such_return_pass(log: EffectLog, providers: Providers) -> None:
+    def pay() -> None:
+        if is_first():
+            send("refund")
+            raise LookupError("the order was not saved")
+        if current_attempt().number == 2:
+            attempt_or_none().drain()
+
+    inner = holding(pay)
+    await question_of(log, holding(lambda: (inner(), send("ship"))))
+    assert providers.applied == ["refund"]
 
 
 async def test_a_dead_letters_handler_is_no_step(log: EffectLog, providers: Providers) -> None:
