@@ -32,7 +32,7 @@ class CallErrors(Struct):
     """
     refusals: Any = None
     """The ``Refusals`` of ``effects/fail_over.py``, once an effect has raised an error."""
-    kept_failures: tuple[tuple[str, str, str], ...] = ()
+    kept_failures: list[tuple[str, str, str]] = []
     """The call, task and id of each inner run that isn't restarted, because its error is recorded."""
     unkeyed: dict[str, Any] = {}
     """The ``CallState`` of each effect whose function raised without using a key, by effect key."""

@@ -143,10 +143,11 @@ class EarlierSteps:
             if run.row.id in inside or handles_failure(run):
                 continue
             step = step_of(run.row.task, run.idempotency_key, run.created_at)
-            steps[step.key] = step
             if not acted:
-                del steps[step.key]
-            elif (MarkKind.RESULT, run.row.id) not in attempt.marks.rows:
+                steps.pop(step.key, None)
+                continue
+            steps[step.key] = step
+            if (MarkKind.RESULT, run.row.id) not in attempt.marks.rows:
                 self._unanswered[step.key] = step
         for step in steps.values():
             if step.name in tasks() and tasks()[step.name].after_doubt:

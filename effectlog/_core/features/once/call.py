@@ -232,7 +232,7 @@ class OnceCall(_ExecutingWait):
         if self._spec.by_caller and end and end.state is RunState.FAILED and not is_final(end.error):
             if insists:
                 warn_of_kept_failure(attempt, self.what, self._spec.name, run_id)
-            attempt.errors.kept_failures += ((self.what, self._spec.name, run_id),)
+            attempt.errors.kept_failures.append((self.what, self._spec.name, run_id))
 
     async def _restart(self) -> None:
         """Restart a failed run of ``retry="caller"``, unless the calling run has recorded that failure."""
