@@ -375,10 +375,13 @@ class Receiver:
         """Handle one request and return the response, or ``None`` to simulate a lost response."""
         operation, text = str(body.get("operation", "")), json.dumps(body, sort_keys=True)
         releases = self._releases  # A test may call ``release`` as soon as it sees the request.
-        request = self.ledger.receive(self.now(), operation, key, text)
-        fault = self._arrived()
-        key = key if self.behaviour.contract.deduplicates else None
-        with ExitStack() as shown_at_once, self._alone(key) as alone:
+        with ExitStack() as shown_at_once, ExitStack() as reserved:
+            with self._changed:  # Once a test sees this request, its next one must not take the fault or key.
+                request = self.ledger.receive(self.now(), operation, key, text)
+                fault = self._faults.pop(0) if self._faults else Fault()
+                key = key if self.behaviour.contract.deduplicates else None
+                alone = reserved.enter_context(self._alone(key))
+                self._changed.notify_all()
             if not alone:
                 return self._overlap(request)
             releases = self._pause(fault.delay_before, releases)
@@ -410,11 +413,6 @@ class Receiver:
         with self._changed:
             enough = self._changed.wait_for(lambda: self._closing or len(read()) >= count, seconds)
         return Reply(_OK if enough else 408, read())
-
-    def _arrived(self) -> Fault:
-        with self._changed:
-            self._changed.notify_all()
-            return self._faults.pop(0) if self._faults else Fault()
 
     @contextmanager
     def _alone(self, key: str | None) -> Iterator[bool]:

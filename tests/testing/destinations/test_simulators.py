@@ -333,6 +333,29 @@ def test_every_kind_documents_a_contract_that_takes_our_ids() -> None:
 BODY = {"operation": "charge", "cents": 1999}
 
 
+def test_a_request_is_shown_when_it_has_its_fault_and_its_key() -> None:
+    ledger = Ledger(":memory:")
+    receiver, receive = Receiver(KINDS["replay"], ledger), ledger.receive
+    recorded, overtaken = threading.Event(), threading.Event()
+
+    def stays_between(*what: Any) -> int:
+        """The first request is recorded, and a second one has time to overtake it."""
+        if (request := receive(*what)) == 1:
+            recorded.set()
+            overtaken.wait(0.2)
+        return request
+
+    ledger.receive = stays_between
+    receiver.add_fault(Fault(delay_before=10), 1)
+    with closing(ledger), ThreadPoolExecutor(1) as pool, closing(receiver):
+        first = pool.submit(receiver.handle, "key", BODY)
+        assert recorded.wait(10)
+        second = receiver.handle("key", BODY)
+        overtaken.set()
+        receiver.release()
+        assert (first.result(10).status, second.status) == (200, 409)
+
+
 def test_an_effect_is_shown_when_its_key_is_free(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     receiver = Receiver(KINDS["replay"], Ledger(str(tmp_path / "destination.db")))
     execute, shown = receiver._execute, threading.Event()
