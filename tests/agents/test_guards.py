@@ -2,9 +2,10 @@
 
 import pytest
 from support.hidden_keys import is_hidden
-from support.scripted_agents import held, resumed, scripted, twice
+from support.scripted_agents import AT_ONCE, CURRENT, held, resumed, scripted, twice
 
 from effectlog import EffectLogWarning, current_attempt, durable_task, effect
+from effectlog._core.effects import divergence
 from effectlog.agents import tool_call_key
 
 SENT = []
@@ -109,3 +110,22 @@ async def test_a_new_run_in_a_passed_step_causes_a_warning_and_a_replayed_one_do
     assert "without approval" in str(caught[-1].message)
     assert [one.filename for one in caught if "takes another way" not in str(one.message)] == [__file__]
     assert all(is_hidden("/1.1/queues", one.message) for one in caught)
+
+
+@durable_task(retry=AT_ONCE, on_divergence="hold")
+async def careful(prompt: str) -> str:
+    return await CURRENT[0].run(prompt)
+
+
+@pytest.mark.parametrize("tool", [plain, keyed], ids=lambda tool: tool.__name__)
+async def test_another_way_is_held_at_the_tool_call_and_not_at_the_model_request(
+    kind, log, tool, monkeypatch
+):
+    monkeypatch.setattr(divergence, "_BEFORE_ASKING", 0.05)  # A framework's own tasks look like work.
+    guarded(kind, tool, {(2, "A"): None}).fails_at = {2}
+    run_id, key = await held(log, careful)
+    assert key.endswith(("/2.1/plain", "pay:B"))
+    await log.reject(run_id, key, by="ann")
+    with pytest.warns(EffectLogWarning, match="did not call effects"):
+        assert await resumed(log, careful) == "done"
+    assert SENT == ["A"]

@@ -4,9 +4,17 @@ import socket
 from types import SimpleNamespace
 
 import pytest
-from support.scripted_agents import held, resumed, scripted, talk
+from support.scripted_agents import AT_ONCE, CURRENT, held, resumed, scripted, talk
 
-from effectlog import Applied, ConfigurationError, EffectLogWarning, NotApplied, effect
+from effectlog import (
+    Applied,
+    ConfigurationError,
+    EffectLogWarning,
+    NotApplied,
+    current_attempt,
+    durable_task,
+    effect,
+)
 from effectlog.agents.mcp import servers_in
 
 URL = "http://localhost/mcp"
@@ -66,6 +74,30 @@ async def test_a_refused_connection_is_no_doubt(kind, log):
     agent = offering(kind)
     agent.fails_at, agent.answer = set(), refused
     assert await log.run(talk, "help") == "done"
+
+
+@effect(key="invoice")
+async def by_invoice() -> str:
+    return "invoiced"
+
+
+@durable_task(retry=AT_ONCE)
+async def by_agent_or_invoice(prompt: str) -> str:
+    if current_attempt().number == 1:
+        await CURRENT[0].run(prompt)
+        raise OSError("after the agent")
+    return await by_invoice()
+
+
+@pytest.mark.parametrize("step", ["model", "by_card"], ids=["the provider's tool", "the agent's tool"])
+async def test_a_skipped_tool_call_counts_as_a_step_although_no_decorator_declares_it(kind, log, step):
+    def by_card() -> str:
+        return "paid"
+
+    agent = offering(kind) if step == "model" else scripted(kind, [("by_card", {})]).build([by_card])
+    agent.fails_at = set()
+    with pytest.warns(EffectLogWarning, match=f"to effect 'invoice'.* applied effect '[^']*/{step}', so"):
+        assert await log.run(by_agent_or_invoice, "help") == "invoiced"
 
 
 def test_servers_are_found_in_settings_but_not_in_a_tools_schema():

@@ -75,6 +75,8 @@ class EffectSpec(Struct, frozen=True, weakref=True):
     """Whether the function is declared to send a stable idempotency key that isn't the operation id."""
     after_doubt: bool = False
     """Whether the effect is declared to be harmless in the error handler of an effect in doubt."""
+    only_asks: bool = False
+    """Whether it is a model request that may be resent. It can replace no step of an earlier attempt."""
 
 
 class EffectCall(Struct, frozen=True):

@@ -46,7 +46,8 @@ async def check_effect(call: CallState) -> None:
     """
     attempt, key, spec, effect = call.attempt, call.call.key, call.spec, call.effect
     tried = None if effect is None else (effect.attempt, effect.started_at)
-    missed = [] if spec.after_doubt else await _missed(attempt, key, spec.name, tried, spec.is_async)
+    harmless = spec.after_doubt or spec.only_asks
+    missed = [] if harmless else await _missed(attempt, key, spec.name, tried, spec.is_async)
     asks = _to_approve(attempt, missed)
     if asks and effect is not None and effect.unsettled:
         call.hold(f"an earlier attempt went on to {asks}, so a resend would take another way")

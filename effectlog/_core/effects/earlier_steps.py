@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Any, Literal
 
-from effectlog._base.model import MAIL, MarkKind, RunState
+from effectlog._base.model import MAIL, MarkKind, Policy, RunState
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stop import Unable
 from effectlog._core.decorators.registry import is_alert, registered
@@ -23,7 +23,7 @@ from effectlog._core.features.once.marks import joined_keys
 from effectlog.errors import StoreError
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter, Store
-from effectlog.store.rows import MarkRow, StoredSummary
+from effectlog.store.rows import EffectRow, MarkRow, StoredSummary
 from effectlog.store.rules.undo import handles_failure, happened
 
 # --- The marks ----------------------------------------------------------------------------------------------
@@ -120,7 +120,8 @@ class EarlierSteps:
             if alerts[effect.name] or not (effect.unsettled or happened(effect)):
                 continue
             # Django's mail can declare none of the cures, and a deploy may have removed an effect.
-            minor = effect.name == MAIL or (alerts[effect.name] is None and not strict)
+            removed = alerts[effect.name] is None and not _calls_tool(effect)
+            minor = effect.name == MAIL or (removed and not strict)
             place = effect.attempt, effect.finished_at or effect.started_at
             yield (step := Step(place, effect.key, effect.name, f"effect {effect.key!r}", minor))
             if effect.unsettled and effect.key not in self._followed:
@@ -201,6 +202,12 @@ class EarlierSteps:
         excused = self.reported if tried is None else self._excused.get(key, 0)
         followed = key in self._followed
         return Intent(name, tried, followed, excused, resumed_at=self.resumed_at, in_batch=self._in_batch)
+
+
+def _calls_tool(effect: EffectRow) -> bool:
+    """Whether an agent, or its model's provider, has called a tool. No import declares such an effect."""
+    by_provider = effect.name.startswith("agent.") and effect.policy is Policy.HOLD
+    return by_provider or effect.name.startswith("tool.")
 
 
 def _in_order(steps: Iterable[Step]) -> dict[str, Step]:
