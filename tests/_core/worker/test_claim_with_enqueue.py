@@ -2,7 +2,9 @@
 
 import asyncio
 import contextvars
+import math
 import sys
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -258,9 +260,28 @@ async def test_short_polls_see_an_end_by_another_process(log: EffectLog) -> None
 
 
 async def test_the_end_of_a_run_costs_one_poll(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> None:
+    def block_until_reported() -> None:
+        """A commit that the store's thread reports after the poll has begun would rightly cost another."""
+        reported = threading.Event()
+        log._engine.store.hand_over(lambda _: reported.set())
+        reported.wait()
+
+    def submit_and_block(*commands: Any, **options: Any) -> Any:
+        outcomes = submit(*commands, **options)
+        block_until_reported()
+        return outcomes
+
     monkeypatch.setattr("effectlog._core.worker.claim_loop._NEXT_LOOK", 600.0)
+    # A worker's reports and its schedules start rounds of their own.
+    monkeypatch.setattr("effectlog._core.worker.maintenance.Upkeep._every", AsyncMock())
+    monkeypatch.setattr(
+        "effectlog._core.features.schedules.ticker.Ticker.tick", AsyncMock(return_value=(False, math.inf))
+    )
     gates.update({n: asyncio.Event() for n in range(10)})
     runs = await log.enqueue_many(short, [(n,) for n in gates])
+    block_until_reported()
+    submit = log._engine.submit
+    monkeypatch.setattr(log._engine, "submit", submit_and_block)
     async with idle(log) as worker:
         due, looked = calls_of(log, "due"), worker._claim_loop.looked
         for gate, run in zip(gates.values(), runs, strict=True):
@@ -268,7 +289,7 @@ async def test_the_end_of_a_run_costs_one_poll(log: EffectLog, monkeypatch: pyte
             gate.set()
             await looked.wait()
             await run.result()
-    assert due.call_count < 15  # The store's thread may report an end after the poll has begun.
+    assert due.call_count == len(runs)
 
 
 async def test_another_process_s_run_is_claimed_before_owners_are_read(
