@@ -731,7 +731,7 @@ async def test_lifting_a_refusal_does_not_keep_the_failure_of_a_nested_call(
     async def pay() -> None:
         started = await current_log().enqueue(child)
         with suppress(ConnectionRefusedError):
-            fail_over("a", "b")
+            await asyncio.to_thread(fail_over, "a", "b")
         await started.result()
 
     providers.down(*"aaabbb", "child")

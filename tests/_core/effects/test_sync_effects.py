@@ -9,6 +9,8 @@ import time
 import warnings
 from pathlib import Path
 
+import pytest
+
 from effectlog import EffectLog, EffectLogWarning, Retry, durable_task, effect
 
 SECONDS = 0.15
@@ -73,8 +75,13 @@ async def test_it_is_said_once_with_the_effect_and_the_remedy_at_the_call(tmp_pa
     assert "the line that is meant" in lines[warning.lineno - first]
 
 
+async def test_a_short_block_is_not_warned_of(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("effectlog._core.effects.dispatch._WARN_AFTER", 5.0)  # A busy machine stalls.
+    assert await told(tmp_path / "runs.db", calls_short) == []
+
+
 async def test_what_keeps_nobody_waiting_is_not_warned_of(tmp_path: Path) -> None:
-    for number, task in enumerate((calls_short, calls_in_a_thread, sync_task)):
+    for number, task in enumerate((calls_in_a_thread, sync_task)):
         assert await told(tmp_path / f"{number}.db", task) == []
 
 

@@ -50,7 +50,7 @@ async def pay(order: str, cents: int = 0) -> str:
     executed.append(order)
     if order == "declined":
         raise ValueError("declined")
-    return charge(order)
+    return await asyncio.to_thread(charge, order)  # An effect that blocks the loop may call the engine.
 
 
 @durable_task(key="{order}", retry="caller")
