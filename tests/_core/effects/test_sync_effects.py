@@ -7,7 +7,9 @@ import asyncio
 import inspect
 import time
 import warnings
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -76,7 +78,8 @@ async def test_it_is_said_once_with_the_effect_and_the_remedy_at_the_call(tmp_pa
 
 
 async def test_a_short_block_is_not_warned_of(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("effectlog._core.effects.dispatch._WARN_AFTER", 5.0)  # A busy machine stalls.
+    clock = SimpleNamespace(monotonic=count(step=0.09).__next__)  # Each call takes 0.09 s, on any machine.
+    monkeypatch.setattr("effectlog._core.effects.dispatch.time", clock)
     assert await told(tmp_path / "runs.db", calls_short) == []
 
 
