@@ -68,7 +68,12 @@ ONLY_IN = {
     "asyncpg": "effectlog.store.postgres",
     "psycopg": "effectlog.store.postgres",
     "cronsim": "effectlog.store.rules.schedules",
-    "wrapt": ("effectlog._core.decorators", "effectlog._core.clients.stripe_sdk", "effectlog.django"),
+    "wrapt": (
+        "effectlog._core.attempt.sessions",
+        "effectlog._core.decorators",
+        "effectlog._core.clients.stripe_sdk",
+        "effectlog.django",
+    ),
     "opentelemetry": "effectlog._core.telemetry",
 }
 STRANGERS = (

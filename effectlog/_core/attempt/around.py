@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from effectlog._core import carried
+from effectlog._core.attempt import sessions
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.context import hooks
 from effectlog.codec import orm_rows
@@ -19,17 +20,21 @@ _SWALLOWED = (
 
 def call(attempt: Attempt, function: Callable[[], Any], values: object) -> Any:
     """Call sync code, in its own thread and context. Load the database rows among its ``values`` first."""
-    with hooks.enter_locale(carried.locale.get([])), contextlib.ExitStack() as stack:
+    with (
+        hooks.enter_locale(carried.locale.get([])),
+        sessions.Watch(attempt) as watch,
+        contextlib.ExitStack() as stack,
+    ):
         if (around := attempt.runtime.around) is not None:
             stack.enter_context(_checked(around(), attempt))
         orm_rows.load(orm_rows.rows_in(values))
-        return function()
+        return watch.returned(function())
     raise ConfigurationError(_SWALLOWED.format(attempt.run_id))
 
 
 async def call_async(attempt: Attempt, function: Callable[[], Awaitable[Any]], values: object) -> Any:
     """Like ``call``, for async code."""
-    with hooks.enter_locale(carried.locale.get([])):
+    with hooks.enter_locale(carried.locale.get([])), sessions.Watch(attempt) as watch:
         async with contextlib.AsyncExitStack() as stack:
             if (around := attempt.runtime.around) is not None:
                 if hasattr(manager := around(), "__aenter__"):
@@ -38,7 +43,7 @@ async def call_async(attempt: Attempt, function: Callable[[], Awaitable[Any]], v
                     stack.enter_context(_checked(manager, attempt))
             if rows := orm_rows.rows_in(values):
                 await orm_rows.off_loop(orm_rows.load, rows)
-            return await function()
+            return watch.returned(await function())
     raise ConfigurationError(_SWALLOWED.format(attempt.run_id))
 
 
