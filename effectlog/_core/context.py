@@ -333,6 +333,8 @@ class Hooks:
     """Entered with the run's locale, or an empty list, in the thread and context of a body or undo."""
     before_plain_call: Callable[[Any], None] = lambda _: None
     """Called with the function of a task with ``key=``, on the thread that has the caller's connections."""
+    admit_call: Callable[[Any, Any, list[Any], dict[str, Any]], AbstractContextManager[None]] | None = None
+    """Surrounds a plain call in a transaction, given its runtime, task, connections and arguments."""
     around_once: Callable[[Any, str], AbstractContextManager[CallersTransaction | None]] | None = None
     """Called on the caller's thread with the ``Runtime`` and the task's name; entered on any thread."""
     task_of_run: Callable[[Any, "StoredRun", Any], Any] = lambda task, _run, _codec: task

@@ -21,6 +21,9 @@ from effectlog._core.engine.engine import Runtime
 from effectlog._core.runs.callers_thread import blocked
 from effectlog.django import locale
 from effectlog.django.open_transaction import (
+    OpenTransaction,
+    admit,
+    admitted_task,
     callers_threads,
     in_transaction,
     open_transaction,
@@ -40,7 +43,7 @@ class EffectlogConfig(AppConfig):
 
     def ready(self) -> None:
         if hooks.default_log is None:  # Django's tests may call this again.
-            hooks.default_log = get_log
+            hooks.default_log, hooks.admit_call = get_log, admit
             hooks.around_thread.append(_close_new_connections)
             hooks.around_async_attempt.append(_own_orm_thread)
             hooks.read_locale, hooks.enter_locale = locale.read, locale.entered
@@ -69,8 +72,9 @@ def _declare_mail() -> None:
 
 def _around_once(runtime: Runtime, task: str) -> AbstractContextManager[CallersTransaction | None]:
     if under_test() and (main := threading.main_thread()) in callers_threads():
+        admitted = OpenTransaction(runtime, task, []) if admitted_task.get() == task else None
         # Without a transaction, the attempt sees the test's rows through a connection of its own.
-        return nullcontext() if test_logs else lending(in_transaction(main))
+        return nullcontext(admitted) if test_logs else lending(in_transaction(main), admitted)
     if (transaction := open_transaction(runtime, task)) is not None and under_test():
         transaction.warning = ""
     return nullcontext(transaction)

@@ -6,21 +6,26 @@ The attempt has its own connection. The call is not refused, because it works un
 import threading
 import time
 import weakref
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
 
 from asgiref.sync import AsyncToSync
 from django.core.exceptions import ObjectDoesNotExist
-from django.db import OperationalError
+from django.db import OperationalError, models
 
 from effectlog import ConfigurationError
 from effectlog._base.error_info import with_causes
+from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import Attempt
-from effectlog._core.context import attempt_or_none
+from effectlog._core.context import attempt_or_none, in_task_body
+from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.engine.engine import Runtime
 from effectlog._core.features.once.marks import joined_runs
 from effectlog._core.runs.plain_call import AFTER_ATOMIC
+from effectlog.django.project import under_test
 from effectlog.store import caller_locks
 
 _LOOK_EVERY = 0.25
@@ -31,6 +36,8 @@ _FOREIGN_KEY_VIOLATION = "23503"
 
 _opened: weakref.WeakKeyDictionary[threading.Thread, weakref.WeakSet[Any]] = weakref.WeakKeyDictionary()
 """Each thread's connections. Django hides them from async code, and a switch to their thread can hang."""
+admitted_task = ContextVar("effectlog_admitted_task", default="")
+"""The name of the task whose plain call this caller is making inside ``atomic()``."""
 
 
 def callers_threads() -> set[threading.Thread]:
@@ -50,9 +57,8 @@ def prepare_connection(connection: Any, **_: Any) -> None:
     """Receive ``connection_created``, which a pool sends each time that it lends a connection."""
     _opened.setdefault(threading.current_thread(), weakref.WeakSet()).add(connection)
     attempt: Any = attempt_or_none()
-    is_watched = connection.vendor == "sqlite" or (attempt and attempt.callers)
-    if is_watched and _note_statement not in connection.execute_wrappers:
-        connection.execute_wrappers.insert(0, _note_statement)  # ``execute_wrapper()`` removes the last one.
+    if connection.vendor == "sqlite" or (attempt and attempt.callers):
+        _watch_statements(connection)
     if connection.vendor != "postgresql":
         return
     if attempt:
@@ -64,28 +70,81 @@ def prepare_connection(connection: Any, **_: Any) -> None:
         caller_locks.name_session(connection.connection, wanted)
 
 
+def _watch_statements(connection: Any) -> None:
+    if _note_statement not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _note_statement)  # ``execute_wrapper()`` removes the last one.
+
+
 def _note_statement(execute: Any, sql: Any, params: Any, many: bool, context: dict[str, Any]) -> Any:
     connection = context["connection"]
     if not getattr(connection.connection, "in_transaction", True):
         # On SQLite, this count tells a write from ``BEGIN IMMEDIATE``, which takes the same lock.
         connection.effectlog_changes = connection.connection.total_changes
+    callers = getattr(attempt := attempt_or_none(), "callers", ())
+    for caller in callers:
+        caller.warn_of_query(attempt)
     result = execute(sql, params, many, context)
-    for caller in getattr(attempt_or_none(), "callers", ()):
+    for caller in callers:
         if caller_locks.is_select(sql) and context["cursor"].rowcount <= 0:  # SQLite doesn't count.
             caller.empty_query[connection.alias] = sql, params
     return result
 
 
+@contextmanager
+def admit(runtime: Runtime, task: TaskSpec, found: list[Any], arguments: dict[str, Any]) -> Iterator[None]:
+    """Surround the plain call of a task that only sends. Raises ConfigurationError where SQLite is unsafe."""
+    for connection in found:
+        _watch_statements(connection)  # A test or ``async_to_sync`` shares it with the attempt.
+        if connection.vendor == "sqlite" and not under_test():
+            _check_sqlite(runtime, task, connection)
+    rows = {name: dict(vars(one)) for name, one in arguments.items() if issubclass(type(one), models.Model)}
+    token = admitted_task.set(task.name)
+    try:
+        yield
+    finally:
+        admitted_task.reset(token)
+    changed = [
+        f"{name}.{field}"
+        for name, before in rows.items()
+        for field, value in before.items()
+        if not field.startswith("_") and vars(arguments[name]).get(field) is not value
+    ]
+    if changed and runtime.is_first("changed row", task.name):
+        warn(
+            f"task {task.name} set {', '.join(changed)}. After a rollback that change is lost, because the "
+            "repeated call only gets the recorded result. Return the value, and let the caller assign it"
+        )
+
+
+def _check_sqlite(runtime: Runtime, task: TaskSpec, connection: Any) -> None:
+    refused = f"task {task.name} was not executed, because the transaction on database {connection.alias!r}"
+    if _is_store(runtime, connection):
+        raise ConfigurationError(
+            f"{refused} is in the SQLite file that stores the runs, and only one of them could write. "
+            f"{AFTER_ATOMIC}. A new project can instead give the runs their own file with EFFECTLOG['STORE']"
+        )
+    if _has_written(connection):
+        raise ConfigurationError(
+            f"{refused} has written. After a rollback, SQLite gives a new row's id to the next row, which "
+            "would get this run's result without a request. Call the task before the transaction's first "
+            "write or after its commit, with a key from a row that is already committed"
+        )
+
+
 def open_transaction(runtime: Runtime, task: str) -> "OpenTransaction | None":
     """Return the caller's transactions, if any. Raises ConfigurationError if one locks the store."""
-    found, store = list(filter(_may_hold_locks, in_transaction(*callers_threads()))), runtime.store.name
+    found = list(filter(_may_hold_locks, in_transaction(*callers_threads())))
     for one in found:
-        if one.vendor == "sqlite" and store == f"sqlite:///{Path(one.settings_dict['NAME']).resolve()}":
+        if one.vendor == "sqlite" and _is_store(runtime, one):
             raise ConfigurationError(
                 f"task {task} was not executed, because its caller's transaction on database {one.alias!r} "
                 f"holds SQLite's write lock, which the run would wait for. {AFTER_ATOMIC}"
             )
-    return OpenTransaction(runtime, task, found) if found else None
+    return OpenTransaction(runtime, task, found) if found or admitted_task.get() == task else None
+
+
+def _is_store(runtime: Runtime, connection: Any) -> bool:
+    return runtime.store.name == f"sqlite:///{Path(connection.settings_dict['NAME']).resolve()}"
 
 
 def _may_hold_locks(connection: Any) -> bool:
@@ -112,11 +171,22 @@ class OpenTransaction:
         """For each database, the attempts' latest query that may have found no row."""
         self.warning = self._problem = ""
         self._runtime, self._task, self._found, self._looked_at = runtime, task, found, time.monotonic()
-        for one in filter(_has_written, found):
+        self._is_admitted = admitted_task.get() == task
+        for one in () if self._is_admitted else filter(_has_written, found):
             self.warning = (
                 f"task {task} is executed while its caller's transaction on database {one.alias!r} has "
                 "written. The run is no part of that transaction: it may not see those changes, and it stays "
                 f"after a rollback. {AFTER_ATOMIC}"
+            )
+
+    def warn_of_query(self, attempt: Attempt) -> None:
+        """Warn if an admitted effect queries. An error could follow its request, and leave it in doubt."""
+        if self._is_admitted and not in_task_body() and self._runtime.is_first("queries", self._task):
+            warn(
+                f"task {self._task} queries the database while its caller has a transaction open. The query "
+                "may miss the caller's changes or wait for its locks, and a repeated call skips it. Pass the "
+                "task the values that it needs, and let the caller save the result",
+                attempt.task.function,
             )
 
     def note_error(self, error: BaseException) -> None:

@@ -29,11 +29,11 @@ def temporary_log(store: Any = None) -> Iterator[EffectLog]:
 
 
 @contextmanager
-def lending(lent: Any) -> Iterator[None]:
-    """Let the threads of all attempts use these connections."""
+def lending(lent: Any, result: Any = None) -> Iterator[Any]:
+    """Let the threads of all attempts use these connections. Yields ``result``."""
     hooks.around_thread.append(lend := partial(_lend, lent))
     try:
-        yield
+        yield result
     finally:
         hooks.around_thread.remove(lend)
 
