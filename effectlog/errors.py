@@ -180,6 +180,9 @@ class EffectConflict(EffectLogError):
     module-level function without ``ignore=``, whose key is a template over plain arguments. Otherwise change
     the key only for new runs, and cancel the affected run or finish it by hand.
 
+    A task with ``ignore=`` also fails with this error if a call's values could replace a request that may
+    have been applied. Nothing was sent. Call again with the earlier values, or resolve that request's doubt.
+
     Fields: ``run_id``, ``effect_key``, ``parameters`` (the names that differ).
     """
 

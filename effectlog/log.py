@@ -470,7 +470,14 @@ class EffectLog:
     def _handle(self, run_id: str, task: TaskSpec | None, key: Key) -> Run[Any]:
         if task is None:
             return Run(self._service, run_id, key=key)
-        return Run(self._service, run_id, returns=task.returns, undoes=task.undoes, key=key)
+        return Run(
+            self._service,
+            run_id,
+            returns=task.returns,
+            undoes=task.undoes,
+            key=key,
+            needs_call=bool(task.ignore),
+        )
 
     async def find_run(self, task: Task[..., R, Any] | str, idempotency_key: str) -> Run[R]:
         """Return the task's run with this run key, also under a task alias. Raises RunNotFound.

@@ -119,6 +119,8 @@ def listed(names: Sequence[str], most: int) -> str:
     return ", ".join(names[:most]) + more
 
 
+NEXT_CALL = "waits for the next call with its key"
+"""What to say instead of advising a worker, a retry or a new key, if a run's task has ``ignore=``."""
 ONLY_REPLAYED = (
     "an effect has failed permanently, and every attempt sees that again: make a new run, with another key; "
     "it repeats this run's completed effects"

@@ -13,7 +13,15 @@ import click
 from msgspec import Struct
 
 from effectlog._base.model import Applied, DoubtChoice, DoubtRecord, NotApplied, Policy, RunState
-from effectlog._base.printable import counted, effect_command, moment, one_line, printable, shell_word
+from effectlog._base.printable import (
+    NEXT_CALL,
+    counted,
+    effect_command,
+    moment,
+    one_line,
+    printable,
+    shell_word,
+)
 from effectlog._base.validation import MOST
 from effectlog._core.decorators.registry import declared_effect
 from effectlog._core.runs.doubts import DoubtFilter, Kind, compared, doubt_filter
@@ -36,6 +44,7 @@ from effectlog.cli.options import (
 from effectlog.cli.output import confirm, echo
 from effectlog.cli.run_name import RunName, run_options
 from effectlog.log import EffectLog
+from effectlog.store.rows import RunRow
 
 _destination_option = click.option(
     "--destination",
@@ -142,24 +151,32 @@ def resolve(
         load(module)
     answer = NotApplied(new_operation) if applied is None else Applied(_applied_value(applied))
 
-    async def decide(log: EffectLog, if_unlike: Callable[[str], object] = _refuse) -> tuple[str, RunState]:
+    async def decide(log: EffectLog, if_unlike: Callable[[str], object] = _refuse) -> RunRow:
         service = log.run_service
         whole = await run.id(service)
         if modules and applied is not None and (effect := effect_of(await service.stored(whole), effect_key)):
             declared_effect(effect.name)  # Checking the result requires exactly one declaration.
         decided = decision(await like_earlier(service, whole, effect_key, answer), by, evidence, if_requests)
         await service.resolve(whole, effect_key, decided, look=compared(service, answer, if_unlike))
-        return whole, (await service.summary(whole)).row.state
+        return (await service.summary(whole)).row
 
     try:
-        whole, state = cli.write(decide)
+        row = cli.write(decide)
     except _UnlikeEarlierError as error:
         confirm(str(error), "Store it all the same?")
-        whole, state = cli.write(lambda log: decide(log, if_unlike=lambda _: None))
+        row = cli.write(lambda log: decide(log, if_unlike=lambda _: None))
+    whole, state = row.id, row.state
     text = f"{one_line(effect_key)}: {'not applied' if not_applied else 'applied'}; run {whole} is {state}"
-    if state in (RunState.FAILED, RunState.CANCELLED):
-        text += f", and resumes after 'effectlog retry {whole}{cli.pasteable_store()}'"
+    text += _what_resumes(row, cli.pasteable_store())
     cli.report({"run": whole, "effect": effect_key, "applied": not not_applied, "state": state}, text)
+
+
+def _what_resumes(run: RunRow, store: str) -> str:
+    if run.needs_call and run.state in (RunState.PENDING, RunState.FAILED):
+        return f", and {NEXT_CALL}"
+    if run.state in (RunState.FAILED, RunState.CANCELLED):
+        return f", and resumes after 'effectlog retry {run.id}{store}'"
+    return ""
 
 
 class _UnlikeEarlierError(Exception):

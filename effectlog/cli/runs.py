@@ -14,7 +14,7 @@ from click.core import ParameterSource
 from msgspec.structs import replace
 
 from effectlog._base.model import RunRecord, RunState
-from effectlog._base.printable import counted, one_line, shell_word
+from effectlog._base.printable import NEXT_CALL, counted, one_line, shell_word
 from effectlog._base.validation import MOST
 from effectlog._core.features.children.tree import aftermath_among, aftermath_of, cancel_tree
 from effectlog._core.features.schedules.ticker import list_schedules
@@ -194,7 +194,8 @@ async def _aftermath(service: RunService, run_ids: tuple[str, ...], filters: Run
 
 async def _retry(log: EffectLog, run_id: str, force: bool) -> str:
     await log.run_service.retry(run_id, force=force)
-    return f"run {run_id} is pending again"
+    needs_call = (await log.run_service.summary(run_id)).row.needs_call
+    return f"run {run_id} is pending again" + (f", and {NEXT_CALL}" if needs_call else "")
 
 
 @command

@@ -23,7 +23,7 @@ from effectlog._base.model import (
     RunRecord,
     RunState,
 )
-from effectlog._base.printable import effect_command, moment, one_line, printable, shell_word
+from effectlog._base.printable import NEXT_CALL, effect_command, moment, one_line, printable, shell_word
 from effectlog._core.features.children.tree import aftermath_of, below
 from effectlog._core.features.children.wait import ring_of
 from effectlog._core.runs.doubts import doubt_record
@@ -175,11 +175,11 @@ def _described(
         )
     elif record.dead_letter and not doubts and around.undo is None:
         parts.append(f"to dismiss and delete it: effectlog erase {shell_word(record.id)}{commands.store}")
-        parts.append(_another_round(record, commands.store))
+        parts.append(_another_round(record, commands.store, needs_call=stored.row.needs_call))
     return "\n\n".join(parts)
 
 
-def _another_round(record: RunRecord, store: str) -> str:
+def _another_round(record: RunRecord, store: str, *, needs_call: bool) -> str:
     """Return retry instructions. Failed awaited runs come first, or this run would see them fail again."""
     ended_with = failed_runs(record.error)
     if _has_acted_on(record, ended_with):
@@ -187,6 +187,8 @@ def _another_round(record: RunRecord, store: str) -> str:
             f"this run has acted on the failure of run {ended_with[0]}, so every attempt of it sees that "
             "failure again;\nmake a new run, with another key, for what is left to do"
         )
+    if needs_call and not _ended_by_rejection(record):
+        return f"it {NEXT_CALL}, which brings its own ignored arguments"
     if (final := _permanent_failure(record)) is not None:
         return f"{final}, and every attempt sees that again;\nmake a new run, with another key, for what is left to do"
     first = ", starting with the runs that it waited for" if ended_with else ""

@@ -193,7 +193,7 @@ class Mark(Struct, frozen=True):
 class Wake(Struct, frozen=True):
     """Resume a run that awaits other runs, if all of them have ended.
 
-    With ``in_ring``, the runs await each other in a cycle, and this run is resumed to receive an error.
+    With ``in_ring``, it resumes anyway, because an awaited run waits for it: in a cycle, or for its call.
     """
 
     run_id: str

@@ -46,6 +46,8 @@ class RunRow(Struct):
     """The rate wait that the current claim ended. Never written to the store."""
     error_fields: bytes | None = None
     """See ``StoredRun.error_fields``. They are written but never loaded with the row."""
+    needs_call: bool = False
+    """Whether only a call can resume the run. The stored task then has a prefix, which ``task`` lacks."""
 
     def copy(self) -> RunRow:
         return replace(self)

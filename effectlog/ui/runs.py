@@ -64,6 +64,7 @@ async def runs(request: Request) -> Response:
         cause=selected.cause,
         wanted=wanted,
         before=found.before,
+        all_need_call=len(dead) == len(found.runs) and all(run.row.needs_call for run in found.runs),
         all_permanent=permanent == len(found.runs) and not found.before,
         all_states=list(RunState),
         ages=list(_AGES),

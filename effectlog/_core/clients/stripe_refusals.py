@@ -67,14 +67,21 @@ def follows_write(sent: Sequence[Sent], error: BaseException) -> bool:
     return False
 
 
-def refusal_of(sent: Sequence[Sent], error: BaseException) -> Literal["declined", "refused"] | None:
-    """Return "declined" for a 402 that a resend would get again, or "refused" if nothing was applied."""
+def refusal_of(
+    sent: Sequence[Sent], error: BaseException, *, all_kinds: bool = False
+) -> Literal["declined", "refused"] | None:
+    """Return "declined" for a 402 that a resend would get again, or "refused" if nothing was applied.
+
+    With ``all_kinds``, an outage, a wrong API key and a rate limit count too. Otherwise a resend settles those.
+    """
     # Even an open read belongs to concurrent code, which may write next.
     if any(one.may_be_applied or not one.v1 or (one.status or one.error) is None for one in sent):
         return None
     for cause in _with_cause(error):
         refused = [
-            one for one in sent if one.has_raised(cause) and is_a(cause, _REFUSALS.get(one.status or 0, ""))
+            one
+            for one in sent
+            if one.has_raised(cause) and (all_kinds or is_a(cause, _REFUSALS.get(one.status or 0, "")))
         ]
         if refused:
             return (

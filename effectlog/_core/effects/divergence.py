@@ -1,4 +1,4 @@
-"""Warns, or asks a person, before a later attempt takes another way than an earlier one.
+"""Warns, asks a person or fails the call before a later attempt takes another way than an earlier one.
 
 ``earlier_steps.py`` has the steps that the attempt hasn't come past, and ``divergence_rule.py`` decides which
 of them count. A first attempt never comes here.
@@ -22,6 +22,7 @@ from effectlog._core.effects.earlier_steps import EarlierSteps, run_step, way_ma
 from effectlog._core.effects.fail_over import latest_refusal
 from effectlog._core.effects.lost_answers import earlier_error
 from effectlog._core.effects.sync_or_async import Operation, Sleep
+from effectlog._core.effects.tries import conflict
 from effectlog._core.features.approvals.ask import ask_about_step, ask_first
 from effectlog.errors import EffectRejected
 from effectlog.store.rows import MarkRow
@@ -34,7 +35,7 @@ CURES = (
     "effect that replaces nothing, such as an alert, with after_doubt=True. With "
     'on_divergence="hold", a task asks a person first'
 )
-_BEFORE_WARNING, _BEFORE_ASKING = 0.5, 2.0
+_BEFORE_WARNING, _BEFORE_STOPPING = 0.5, 2.0
 """Seconds that concurrent work gets to reach its next recorded step."""
 _POLL = 0.005
 
@@ -48,7 +49,7 @@ async def check_effect(call: CallState) -> None:
     tried = None if effect is None else (effect.attempt, effect.started_at)
     harmless = spec.after_doubt or spec.only_asks
     missed = [] if harmless else await _missed(attempt, key, spec.name, tried, spec.is_async)
-    asks = _to_approve(attempt, missed)
+    asks = _to_approve(attempt, key, what := f"effect {key!r}", missed)
     if asks and effect is not None and effect.unsettled:
         call.hold(f"an earlier attempt went on to {asks}, so a resend would take another way")
     try:
@@ -60,7 +61,7 @@ async def check_effect(call: CallState) -> None:
         vars(error)["__notes__"] = [f"effectlog has replayed this error, because {rejected}."]
         raise error from error.__cause__
     if missed:
-        _report(attempt, key, spec.name, f"effect {key!r}", missed)
+        _report(attempt, key, spec.name, what, missed)
 
 
 async def check_run(
@@ -82,14 +83,12 @@ def check_return(attempt: Attempt) -> None:
     """Like ``check_run``, before a result goes to a calling run, whose next request would rest on it."""
     earlier, task, key = attempt.journal.earlier_steps, attempt.task, "run:return"
     if earlier is not None and attempt.run.parent_id is not None:
-        missed = missed_steps(
-            earlier.intent(key, task.name, None), earlier.ahead(), strict=task.holds_divergence
-        )
+        missed = missed_steps(earlier.intent(key, task.name, None), earlier.ahead(), strict=task.is_strict)
         _check_step(attempt, key, task.name, "the return to its calling run", missed)
 
 
 def _check_step(attempt: Attempt, key: str, task: str, what: str, missed: Sequence[Step]) -> None:
-    ask_about_step(attempt, key, task, what, _to_approve(attempt, missed))
+    ask_about_step(attempt, key, task, what, _to_approve(attempt, key, what, missed))
     if missed:
         _report(attempt, key, task, what, missed)
 
@@ -100,7 +99,7 @@ async def _missed(attempt: Attempt, key: str, name: str, tried: Place | None, is
 
     def missed(*, concurrent: bool = False) -> list[Step]:
         intent = earlier.intent(key, name, tried)._replace(concurrent=concurrent)
-        return missed_steps(intent, earlier.ahead(), strict=attempt.task.holds_divergence)
+        return missed_steps(intent, earlier.ahead(), strict=attempt.task.is_strict)
 
     in_body = attempt.body.is_main_caller
     if tried is not None and in_body:
@@ -141,7 +140,7 @@ def _may_catch_up(attempt: Attempt, is_async: bool) -> bool:
     waited: float = attempt.journal.earlier_steps.stalled_for()
     if waited < POOL_DELAY and not attempt.body.is_main_caller:
         return True  # The body may be about to start more work.
-    limit = _BEFORE_ASKING if attempt.task.holds_divergence else _BEFORE_WARNING
+    limit = _BEFORE_STOPPING if attempt.task.is_strict else _BEFORE_WARNING
     return waited < limit and _has_company(attempt)
 
 
@@ -149,8 +148,13 @@ def _named(steps: Sequence[Step]) -> str:
     return ", ".join(step.what for step in steps[:MOST_NAMED]) + (" and more" if steps[MOST_NAMED:] else "")
 
 
-def _to_approve(attempt: Attempt, missed: Sequence[Step]) -> str | None:
-    return _named(missed) if missed and attempt.task.holds_divergence else None
+def _to_approve(attempt: Attempt, key: str, what: str, missed: Sequence[Step]) -> str | None:
+    """Name the missed steps if a person decides. Otherwise a task with ``ignore=`` stops here."""
+    if missed and attempt.task.holds_divergence:
+        return _named(missed)
+    if missed and attempt.task.ignore:
+        raise conflict(attempt, key, what, _named(missed), missed[0].key)
+    return None
 
 
 def _report(attempt: Attempt, key: str, name: str, what: str, missed: Sequence[Step]) -> None:

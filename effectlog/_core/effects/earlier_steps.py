@@ -7,6 +7,7 @@ Marks add what those records can't say. They have the kind ``DOUBT``, which earl
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 import time
 from bisect import bisect_right
@@ -14,17 +15,18 @@ from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Any, Literal
 
-from effectlog._base.model import MAIL, MarkKind, Policy, RunState
+from effectlog._base.model import MAIL, NEEDS_CALL, MarkKind, Policy, RunState
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stop import Unable
 from effectlog._core.decorators.registry import is_alert, registered
 from effectlog._core.effects.divergence_rule import START, Intent, Place, Step
+from effectlog._core.effects.tries import may_be_applied
 from effectlog._core.features.once.marks import joined_keys
 from effectlog.errors import StoreError
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter, Store
 from effectlog.store.rows import EffectRow, MarkRow, StoredSummary
-from effectlog.store.rules.undo import handles_failure, happened
+from effectlog.store.rules.undo import handles_failure
 
 # --- The marks ----------------------------------------------------------------------------------------------
 
@@ -98,8 +100,13 @@ class EarlierSteps:
         collected = [(key, number) for key, number, _ in way_marks(marks, "collected")]
         diverged = [(key, number - 1) for key, number, _ in way_marks(marks, "diverged")]
         self._in_batch, self._excused = bool(collected), dict(sorted(collected + diverged))
-        self.reported = max((number for _, number in diverged), default=0)
-        """The steps up to this attempt concern no new step, because the run has taken another way since."""
+        self.reported = 0 if attempt.task.ignore else max((number for _, number in diverged), default=0)
+        """The steps up to this attempt concern no new step, because the run has taken another way since.
+
+        With ``ignore=``, this call's values may take yet another.
+        """
+        self.tries: dict[str, str] = {}
+        """The key of the try that ``tries.py`` has chosen for each effect key."""
         self.runs: dict[str, Place] = {}
         """When each of the task's runs was started, by its step's key."""
         self._unanswered: dict[str, Step] = {}
@@ -115,9 +122,9 @@ class EarlierSteps:
 
     def _effects(self) -> Iterator[Step]:
         alerts = {name: is_alert(name) for name in {effect.name for effect in self._attempt.run.effects}}
-        strict = self._attempt.task.holds_divergence
+        strict = self._attempt.task.is_strict
         for effect in self._attempt.run.effects:
-            if alerts[effect.name] or not (effect.unsettled or happened(effect)):
+            if alerts[effect.name] or not may_be_applied(self._attempt, effect):
                 continue
             # Django's mail can declare none of the cures, and a deploy may have removed an effect.
             removed = alerts[effect.name] is None and not _calls_tool(effect)
@@ -136,14 +143,16 @@ class EarlierSteps:
             name = tasks()[task].name if task in tasks() else task  # The stored name may be an alias by now.
             key, what = run_step(name, run_key)
             self.runs[key] = self._place(at)
-            return Step(self.runs[key], key, name, what)
+            # With other values, any earlier call may have restarted the run.
+            place = (attempt.fence.attempt - 1, math.inf) if attempt.task.ignore else self.runs[key]
+            return Step(place, key, name, what)
 
         # ``once`` may have joined a run that another caller had created.
         steps = _in_order(step_of(*joined) for joined in joined_keys(attempt.run.marks))
         for run, acted in children:
             if run.row.id in inside or handles_failure(run):
                 continue
-            step = step_of(run.row.task, run.idempotency_key, run.created_at)
+            step = step_of(run.row.task.removeprefix(NEEDS_CALL), run.idempotency_key, run.created_at)
             if not acted:
                 steps.pop(step.key, None)
                 continue

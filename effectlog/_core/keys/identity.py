@@ -122,7 +122,7 @@ def fingerprints(
 
     ``whole`` selects full-length fingerprints, which approvals use. A value that can't be fingerprinted
     raises ``EncodingError``, which names the function, parameter and type. It suggests ``ignore=`` only
-    with ``can_ignore``, because a task has no such option.
+    with ``can_ignore``, because a task's option has conditions.
     """
     prints: dict[str, str] = {}
     for name, value in arguments.items():
@@ -134,11 +134,9 @@ def fingerprints(
                 prints[name] = both = _TwoPrints(prints[name])
                 both.earlier = earlier
         except EncodingError as error:
-            advice = (
-                f". If it doesn't belong to the operation, declare ignore=({name!r},)" if can_ignore else ""
-            )
+            advice = f". If it doesn't belong to the operation, declare ignore=({name!r},) in @effect"
             raise EncodingError(
-                f"{owner}: its argument {name!r} can't be fingerprinted: {error}{advice}",
+                f"{owner}: its argument {name!r} can't be fingerprinted: {error}{advice if can_ignore else ''}",
                 **(vars(error) | {"function": owner, "parameter": name}),
             ) from None
     return prints

@@ -148,7 +148,9 @@ def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> 
         safe_until=None,
         because="nothing is sent",
     )
-    if doubt.run.state.ended:
+    if needs_call := doubt.run.needs_call:
+        means = "it did not happen: the next call sends it again, and keeps its operation id"
+    elif doubt.run.state.ended:
         means = "it did not happen: that is recorded; the run stays as it is until 'effectlog retry'"
     else:
         means = "it did not happen: it is sent again, and keeps its operation id"
@@ -156,10 +158,15 @@ def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> 
     until = None if danger else _end_of_horizon(doubt.effect, contract)
     because = danger or "the destination deduplicates by that id"
     yield DoubtChoice("not_applied", means, safe=not danger, safe_until=until, because=because)
-    if contract is not None and contract.failure_rule != "forgotten" and contract.deduplicates:
+    if (
+        contract is not None
+        and contract.deduplicates
+        and (needs_call or contract.failure_rule != "forgotten")
+    ):
+        means = "it failed, and the destination remembers the failure: it is sent under a new operation id"
         yield DoubtChoice(
             "new_operation",
-            "it failed, and the destination remembers the failure: it is sent under a new operation id",
+            "it certainly failed: the next call may also send other values" if needs_call else means,
             safe=False,
             safe_until=None,
             because="a new id is a new operation",

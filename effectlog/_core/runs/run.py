@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 from effectlog._base.error_info import TASK_HEADING, as_run_failed, is_final, type_name, with_original
 from effectlog._base.internals.callers import waiting_line
 from effectlog._base.model import MAIL, ErrorInfo, RunRecord, RunState
-from effectlog._base.printable import ONLY_REPLAYED, effect_command, one_line
+from effectlog._base.printable import NEXT_CALL, ONLY_REPLAYED, effect_command, one_line
 from effectlog._base.user_warnings import warn, warn_caller
 from effectlog._base.validation import timeout_seconds
 from effectlog._compat.class_names import shown_in
@@ -72,7 +72,18 @@ R = TypeVar("R")
 class Run(Generic[R_co]):
     """A handle for one durable call of a task. ``EffectLog.enqueue`` and ``EffectLog.get_run`` return it."""
 
-    __slots__ = ("_curable", "_key", "_log", "_replayed", "_returns", "_undo", "_undoes", "created", "id")
+    __slots__ = (
+        "_curable",
+        "_key",
+        "_log",
+        "_needs_call",
+        "_replayed",
+        "_returns",
+        "_undo",
+        "_undoes",
+        "created",
+        "id",
+    )
 
     def __init__(
         self,
@@ -83,7 +94,9 @@ class Run(Generic[R_co]):
         returns: Annotation | None = None,
         undoes: bool = False,
         key: Key = NO_KEY,
+        needs_call: bool = False,
     ) -> None:
+        self._needs_call = needs_call
         self._key = key
         self._log = log
         self._returns = returns
@@ -193,6 +206,8 @@ class Run(Generic[R_co]):
         )
         if kind.endswith(".EffectRejected"):
             retry = ""  # A rejection is final, and its message already says what to do.
+        elif self._needs_call:
+            retry = "" if message.endswith(NEXT_CALL) else f"; the run {NEXT_CALL}"
         elif is_final(error):
             retry = "" if message.endswith(ONLY_REPLAYED) else f"; {ONLY_REPLAYED}"
         if self._undo is RunState.SUCCEEDED:
@@ -542,7 +557,7 @@ async def _check_for_worker(log: RunService, run_id: str, line: tuple[str, int])
         if row.state is not RunState.PENDING or log.is_first.is_past("unserved", row.task):
             return
         names = await log.engine.read(served_tasks(log))
-        if row.task in names or not log.is_first("unserved", row.task):
+        if (row.task in names and not row.needs_call) or not log.is_first("unserved", row.task):
             return
         own = sorted(name for name in names if not name.startswith(PREFIX))
         others = f"; the live workers know {', '.join(own)}" if own else ""
@@ -551,6 +566,8 @@ async def _check_for_worker(log: RunService, run_id: str, line: tuple[str, int])
             "that imports the task ('effectlog worker MODULE', or 'async with log.worker()'), or execute it "
             "here with log.run(...)"
         )
+        if row.needs_call:
+            why = f"that run {NEXT_CALL}, because its task {row.task} has ignore=. Call the task instead"
         warn(f"result() waits for run {run_id}, and {why}", line, run_id=run_id, task=row.task)
 
 

@@ -57,10 +57,8 @@ def report_end(
             "effectlog: %s failed (%s), and the run is a dead letter%s; %s%s",
             _named(attempt),
             _count(attempt, command),
-            " until it is called again" if attempt.task.by_caller and not is_final(command.error) else "",
-            ONLY_REPLAYED
-            if is_final(command.error) and not attempt.task.undoes
-            else retry_advice(attempt.run_id, attempt.journal.values(), attempt.store_name, command.on_dead),
+            " until it is called again" if attempt.task.restarts_after(command.error) else "",
+            _after_failure(attempt, command),
             _why(attempt, command, ". The cause"),
             exc_info=None if has_caller else _raised(error),
             extra=_about_error(attempt, command),
@@ -107,6 +105,14 @@ def report_late_error(attempt: Attempt, error: BaseException | None) -> None:
                 extra=attempt.extra,
             )
             return
+
+
+def _after_failure(attempt: Attempt, command: c.EndAttempt) -> str:
+    if attempt.run.row.needs_call:
+        return "that call brings its own ignored arguments"
+    if is_final(command.error) and not attempt.task.undoes:
+        return ONLY_REPLAYED
+    return retry_advice(attempt.run_id, attempt.journal.values(), attempt.store_name, command.on_dead)
 
 
 def retry_advice(run_id: str, effects: Iterable[EffectRow], store_name: str, child: NewRun | None) -> str:

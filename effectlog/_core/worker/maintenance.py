@@ -17,10 +17,11 @@ from effectlog._base.printable import counted, in_words
 from effectlog._base.user_warnings import warn
 from effectlog._base.validation import seconds
 from effectlog._core import telemetry
-from effectlog._core.decorators.registry import in_queues
+from effectlog._core.decorators.registry import in_queues, registered
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.engine.engine import Engine, Runtime
 from effectlog._core.engine.store_outage import is_unavailable, log_level
+from effectlog._core.features.children.wait import wake_callers
 from effectlog._core.features.limits.upkeep import tidy_limits
 from effectlog._core.worker.claim_loop import ClaimLoop, is_set_within
 from effectlog._core.worker.execute_attempt import RunningAttempts
@@ -51,7 +52,7 @@ SILENT_AFTER = 60.0
 UPKEEP_INTERVAL = 60.0
 """Seconds between rounds of cleanup and purging."""
 DEAL_INTERVAL = 5.0
-"""Seconds between checks for rate limits that are idle while runs wait for them."""
+"""Seconds between checks for rate limits, and runs with ``ignore=``, that are idle while runs wait."""
 AWAY_INTERVAL = 1.0
 """Seconds between retries during a store outage, so that the worker notices recovery and reports in soon."""
 FORGOTTEN_AFTER = 86_400.0
@@ -118,7 +119,7 @@ async def purge(
 
 
 class Upkeep:
-    """Runs periodic maintenance on the worker's loop. Never changes the state of an unfinished run."""
+    """Runs periodic maintenance on the worker's loop."""
 
     def __init__(
         self,
@@ -143,7 +144,7 @@ class Upkeep:
         self._tasks = [
             asyncio.create_task(self._every(min(runtime.heartbeat, BEAT_INTERVAL), self.beat)),
             asyncio.create_task(self._every(min(UPKEEP_INTERVAL, retention or UPKEEP_INTERVAL), self._tidy)),
-            asyncio.create_task(self._every(DEAL_INTERVAL, lambda: tidy_limits(self._engine))),
+            asyncio.create_task(self._every(DEAL_INTERVAL, self._wake)),
         ]
 
     async def stop(self) -> None:
@@ -162,6 +163,10 @@ class Upkeep:
             self._owner.id, self._owner.name, host, pid, self._concurrency, looked_at, tasks
         )
         await self._engine.commit(beat)
+
+    async def _wake(self) -> None:
+        await tidy_limits(self._engine)
+        await wake_callers(self._engine, {name for task in registered().values() for name in task.call_names})
 
     async def _tidy(self) -> None:
         await forget_owners(self._engine, await self._engine.read(self._gone()))

@@ -54,7 +54,7 @@ class Abandoned(Struct, frozen=True):
         level, became = _BECAME.get(moved.state, (logging.INFO, ""))
         run, whole = self.run, self.whole
         key = None if whole is None else whole.idempotency_key
-        if whole is not None and moved.state is RunState.FAILED:
+        if whole is not None and moved.state is RunState.FAILED and not run.needs_call:
             advice = retry_advice(run.id, whole.effects, store, self.command.on_dead)
             became += f" after crash {run.crashes + 1}; {advice}"
         logger.log(

@@ -191,7 +191,8 @@ def _report_unclaimed(attempt: Attempt) -> None:
         effect
         for key, effect in attempt.journal.items()
         # An unsent effect has no duplicate. It may be a fallback that this attempt didn't need.
-        if key not in attempt.calls.called and (effect.final or effect.state is not EffectState.FAILED)
+        if key not in attempt.calls.called
+        and (effect.state is not EffectState.FAILED or (effect.final and not attempt.task.ignore))
     ]
     alerts = set(filter(is_alert, {effect.name for effect in left}))
     if not (left := [effect for effect in left if effect.name not in alerts]):

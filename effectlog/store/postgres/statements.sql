@@ -827,7 +827,7 @@ WHERE mine.id = $2::text AND busy.state = 'running' AND busy.task = ANY($1::text
 SELECT pg_catalog.count(*) FROM {schema}.runs WHERE state = 'running' AND task = ANY($1::text[]);
 
 -- name: find_runs
-SELECT id FROM {schema}.runs
+SELECT id, created_at, seq FROM {schema}.runs
 WHERE {conditions} ORDER BY created_at DESC, seq DESC LIMIT {limit}::bigint;
 
 -- name: count_found_runs
@@ -911,8 +911,8 @@ SELECT 1 FROM {schema}.idempotency_keys WHERE scope = $1::text LIMIT 1;
 
 -- name: oldest_resumable
 SELECT id, pg_catalog.count(*) OVER () FROM {schema}.runs
-WHERE task = $1::text AND state IN ('pending', 'running', 'waiting', 'held', 'failed')
-ORDER BY created_at, seq LIMIT $2::bigint;
+WHERE task IN ($1::text, $2::text) AND state IN ('pending', 'running', 'waiting', 'held', 'failed')
+ORDER BY created_at, seq LIMIT $3::bigint;
 
 -- name: load_summaries
 -- Large values are stored out of line (TOAST), so this query doesn't read them.

@@ -267,7 +267,8 @@ def _settle_refusal(
     - ``BEING_EXECUTED``: the owner's request is in flight, so an operator could only guess its outcome.
       In a caller's transaction any owned run is refused, because the lock would block the owner's heartbeats.
     - ``NOT_IN_DOUBT``: the effect is settled, or a late outcome will settle it when the attempt ends.
-      An operator may still supply the result of a completed effect whose result couldn't be stored.
+      An operator may still supply the result of a completed effect whose result couldn't be stored,
+      or confirm a "not applied" with ``new_operation``, so that the next call may bring other values.
     """
     if command.fence is not None and not working_set.owns(command.fence):
         return c.Refusal.NOT_OWNER
@@ -278,7 +279,8 @@ def _settle_refusal(
         return c.Refusal.BEING_EXECUTED
     if effect.late_attempt is not None and effect.unsettled:
         return c.Refusal.NOT_IN_DOUBT  # The late outcome settles the effect as soon as the attempt ends.
-    if effect.unsettled or (effect.value_missing and command.applied):
+    confirms = run.needs_call and command.new_operation and is_decided(effect) and not effect.settled_for_good
+    if effect.unsettled or confirms or (effect.value_missing and command.applied):
         return c.Refusal.BEING_EXECUTED if owned and command.beside else None
     return c.Refusal.NOT_IN_DOUBT
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from effectlog._base.model import RunState
+from effectlog._base.model import NEEDS_CALL, RunState
 from effectlog.store import commands as c
 from effectlog.store.working_set import KeyRow
 
@@ -48,7 +48,7 @@ def after_purge(
         if command.keep_keys is not None and run.repeatable:
             until = max(until, run.finished_at + command.keep_keys)
         if until:
-            ended[run.id] = run.task, RunState(run.state)
+            ended[run.id] = run.task.removeprefix(NEEDS_CALL), RunState(run.state)
     if until <= now and not has_runs:
         return None
     return KeyRow(key.run_ids, BLANK if command.erase else key.fingerprints, ended, until)

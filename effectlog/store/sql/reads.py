@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import groupby
-from operator import itemgetter
+from operator import add, itemgetter
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from effectlog._base.model import MarkKind, RunState
+from effectlog._base.model import NEEDS_CALL, MarkKind, RunState
 from effectlog.store.commands import Subscription
 from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, RunOutline, WorkerRow
 from effectlog.store.rows import (
@@ -24,7 +24,7 @@ from effectlog.store.rows import (
     StoredSummary,
 )
 from effectlog.store.sql import row_mapping
-from effectlog.store.sql.row_mapping import limit_from, schedule_from
+from effectlog.store.sql.row_mapping import limit_from, schedule_from, task_from
 from effectlog.store.sql.statements import Fetch, count_runs, find_runs
 from effectlog.store.working_set import KeyRow
 
@@ -102,13 +102,18 @@ class SqlReads:
             if not places:
                 return []
             before = places[0]
-        statement, values = find_runs(self._sql, query, before, self._placeholder.format)
-        return [row[0] for row in await fetch(statement, *values)]
+        statements = (
+            find_runs(self._sql, one, before, self._placeholder.format) for one in _as_stored(query)
+        )
+        rows = [row for statement, values in statements for row in await fetch(statement, *values)]
+        return [row[0] for row in sorted(rows, key=itemgetter(1, 2), reverse=True)[: query.limit]]
 
     async def count(self, query: RunFilter) -> int:
-        statement, values = count_runs(self._sql, query, self._placeholder.format)
-        ((found,),) = await self._snapshot(lambda fetch: fetch(statement, *values))
-        return int(found)
+        async def read(fetch: Fetch) -> int:
+            statements = (count_runs(self._sql, one, self._placeholder.format) for one in _as_stored(query))
+            return sum([(await fetch(statement, *values))[0][0] for statement, values in statements])
+
+        return min(await self._snapshot(read), query.limit)
 
     async def unsettled(
         self, limit: int, *, after: Place | None = None, operation_id: str | None = None
@@ -132,13 +137,14 @@ class SqlReads:
         return list(row_mapping.readable(row_mapping.effect_from, rows))
 
     async def failures(self, limit: int) -> list[FailureRow]:
-        return [FailureRow(*row) for row in await self._rows("newest_failures", limit)]
+        rows = await self._rows("newest_failures", limit)
+        return [FailureRow(run_id, task_from(task), *rest) for run_id, task, *rest in rows]
 
     async def ids_with(self, part: str, limit: int) -> list[str]:
         return [row[0] for row in await self._rows("ids_with", part=part, limit=limit)]
 
     async def task_names(self) -> list[str]:
-        return [row[0] for row in await self._rows("task_names")]
+        return sorted({task_from(row[0]) for row in await self._rows("task_names")})
 
     async def subscribed_tasks(self) -> list[str]:
         return [row[0] for row in await self._rows("subscribed_tasks")]
@@ -157,7 +163,7 @@ class SqlReads:
 
     async def oldest_resumable(self, task: str, limit: int) -> tuple[list[str], int]:
         """Return the ids of the task's oldest unfinished or failed runs, and the number of all such runs."""
-        rows = await self._rows("oldest_resumable", task, limit)
+        rows = await self._rows("oldest_resumable", task, NEEDS_CALL + task, limit)
         return [row[0] for row in rows], rows[0][1] if rows else 0
 
     async def states(self, run_ids: Sequence[str]) -> dict[str, RunState]:
@@ -187,7 +193,7 @@ class SqlReads:
         return list(row_mapping.readable(row_mapping.mark_from, await self._rows("unanswered")))
 
     async def dead_letters(self, since: float) -> dict[str, int]:
-        return {row[0]: row[1] for row in await self._rows("count_dead_letters", since)}
+        return _by_task(await self._rows("count_dead_letters", since), add)
 
     async def backlog(self) -> Backlog:
         states = dict(await self._rows("count_open_states"))
@@ -195,8 +201,8 @@ class SqlReads:
         ((oldest_doubt, doubts),) = await self._rows("doubts_left")
         return Backlog(
             states,
-            {task: self._age(due) for task, due, _ in tasks},
-            {task: failed for task, _, failed in tasks},
+            _by_task([(task, self._age(due)) for task, due, _ in tasks], max),
+            _by_task([(task, failed) for task, _, failed in tasks], add),
             doubts,
             self._age(oldest_doubt),
         )
@@ -207,6 +213,21 @@ class SqlReads:
     async def mark(self) -> str | None:
         rows = await self._rows("load_mark")
         return str(rows[0][0]) if rows and rows[0][0] is not None else None
+
+
+def _as_stored(query: RunFilter) -> list[RunFilter]:
+    """Return a filter for each stored form of the task's name. One query for both would have to sort."""
+    if query.task is None or query.task.startswith(NEEDS_CALL):
+        return [query]
+    return [query, replace(query, task=NEEDS_CALL + query.task)]
+
+
+def _by_task(rows: Sequence[Sequence[Any]], merge: Callable[[Any, Any], Any]) -> dict[str, Any]:
+    """Map each task to its figure, merged over the stored forms of its name."""
+    found: dict[str, Any] = {}
+    for stored, figure in rows:
+        found[task_from(stored)] = merge(figure, found.get(task_from(stored), 0))
+    return found
 
 
 async def health_counts(fetch: Fetch) -> dict[str, object]:

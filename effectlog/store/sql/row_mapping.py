@@ -11,7 +11,15 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from effectlog._base.model import AttemptOutcome, EffectState, ErrorInfo, MarkKind, Policy, RunState
+from effectlog._base.model import (
+    NEEDS_CALL,
+    AttemptOutcome,
+    EffectState,
+    ErrorInfo,
+    MarkKind,
+    Policy,
+    RunState,
+)
 from effectlog._base.printable import shown
 from effectlog.errors import StoreError
 from effectlog.store import commands as c
@@ -108,11 +116,16 @@ def _error_fields_from(
     return stored.removeprefix(label) if stored.startswith(label) else None
 
 
+def task_from(stored: str) -> str:
+    return stored.removeprefix(NEEDS_CALL)
+
+
 @_reading("the row")
 def run_from(row: Sequence[Any]) -> RunRow:
     return RunRow(
         id=row[0],
-        task=row[1],
+        task=task_from(row[1]),
+        needs_call=row[1].startswith(NEEDS_CALL),
         state=RunState(row[2]),
         due_at=row[3],
         attempt=row[4],
@@ -496,7 +509,7 @@ def outlines(rows: Iterable[Sequence[Any]], parts: Iterable[Sequence[Any]]) -> l
     for run_id, task, state, *rest in rows:
         lists = [of[run_id, kind] for kind in ("completed", "started", "mark", "child")]
         known = RunState(state if state in _STATES else "failed")
-        found.append(RunOutline(run_id, task, known, *rest, *lists))
+        found.append(RunOutline(run_id, task_from(task), known, *rest, *lists))
     return found
 
 
@@ -575,7 +588,11 @@ def _row_and_damage(row: Sequence[Any]) -> tuple[RunRow, str | None]:
 
 def as_inserted(run: NewRun) -> RunRow:
     """Return what ``load_runs`` would read of a run that has just been inserted."""
-    return RunRow(run.id, run.task, RunState.PENDING, run.due_at or 0.0, waits_since=run.waits_since)
+    row = RunRow(
+        run.id, task_from(run.task), RunState.PENDING, run.due_at or 0.0, waits_since=run.waits_since
+    )
+    row.needs_call = row.task != run.task
+    return row
 
 
 def payload_of(run: NewRun) -> Columns:

@@ -304,7 +304,7 @@ SELECT count(*) FROM effectlog_runs WHERE state = 'running' AND task IN (SELECT 
 
 -- name: find_runs
 -- Forces the index: without statistics, the planner might pick a poor one and scan all succeeded runs.
-SELECT id FROM effectlog_runs INDEXED BY effectlog_runs_by_{index}
+SELECT id, created_at, seq FROM effectlog_runs INDEXED BY effectlog_runs_by_{index}
 WHERE {conditions} ORDER BY created_at DESC, seq DESC LIMIT {limit};
 
 -- name: count_found_runs
@@ -392,7 +392,7 @@ SELECT 1 FROM effectlog_idempotency_keys WHERE scope = ? LIMIT 1;
 
 -- name: oldest_resumable
 SELECT id, count(*) OVER () FROM effectlog_runs INDEXED BY effectlog_runs_by_task_and_state
-WHERE task = ? AND state IN ('pending', 'running', 'waiting', 'held', 'failed') ORDER BY created_at, seq LIMIT ?;
+WHERE task IN (?, ?) AND state IN ('pending', 'running', 'waiting', 'held', 'failed') ORDER BY created_at, seq LIMIT ?;
 
 -- name: load_summaries
 -- Arguments and results are not read: they come last in the row, and SQLite stops at the last column needed.

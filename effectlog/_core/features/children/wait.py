@@ -27,7 +27,7 @@ from effectlog._core.effects.sync_or_async import Read, Sleep
 from effectlog._core.engine.engine import Engine
 from effectlog.errors import ConfigurationError, EffectLogError, RunNotFound, RunWaiting, StoreError
 from effectlog.store import commands as c
-from effectlog.store.protocol import Store
+from effectlog.store.protocol import KeepsKeys, RunFilter, Store
 from effectlog.store.rows import MarkRow, RunEnd
 
 IfPurged = Mapping[str, Callable[[], Awaitable[RunEnd | None]]]
@@ -299,6 +299,19 @@ async def wake_parents(engine: Engine, run_ids: Sequence[str]) -> bool:
             raise
         return False
     return any(isinstance(outcome, c.RunMoved) and outcome.changed for outcome in outcomes)
+
+
+async def wake_callers(engine: Engine, call_names: Iterable[str]) -> None:
+    """Resume the runs that wait for a pending run with ``ignore=``, which needs their call, not a worker."""
+    if not isinstance(store := engine.store, KeepsKeys):
+        return  # Those runs look again by themselves, within ten minutes.
+    for name in call_names:
+        found = await engine.read(store.find(RunFilter(RunState.PENDING, name, _MOST)))
+        due = {run.row.id: run.row.due_at for run in found if not run.row.due_in(store.clock.wall())}
+        for awaited, waiter in (await engine.read(store.waiters(list(due))) if due else {}).items():
+            run = await engine.read(store.get(waiter))
+            if run is not None and run.attempts[-1].started_at < due[awaited]:  # Or it has had its chance.
+                await engine.commit(c.Wake(waiter, in_ring=True))
 
 
 async def break_ring(engine: Engine, run_id: str, awaited: Sequence[str]) -> None:

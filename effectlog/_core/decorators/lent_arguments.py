@@ -1,0 +1,81 @@
+"""Checks a task's ``ignore=``, and the objects that a call lends for those parameters."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from typing import Any
+
+from msgspec.structs import replace
+
+from effectlog._base.user_warnings import is_first_in_process, warn
+from effectlog._base.validation import texts
+from effectlog._core.decorators.spec import Loan, TaskSpec
+from effectlog.errors import ConfigurationError
+
+_DRIVERS = {"sqlalchemy", "django", "sqlite3", "aiosqlite", "psycopg", "psycopg2", "asyncpg", "pymysql"}
+_WRITE_OUTSIDE = (
+    "A repeated call skips the function, so a write that its caller has rolled back would be lost. Keep the "
+    "session in the caller, and put both decorators on the function that sends"
+)
+
+
+def ignoring(task: TaskSpec, given: object, beneath: Iterable[str]) -> TaskSpec:
+    """Return the task with its ``ignore=``, and that of the effect beneath. Raises ConfigurationError."""
+    names, parameters = texts(given, f"task {task.name}: ignore="), task.signature.parameters
+    if unknown := [name for name in names if name not in parameters]:
+        raise ConfigurationError(
+            f"task {task.name}: ignore= names {unknown[0]!r}, which is not among its parameters: "
+            f"{', '.join(parameters) or 'it has none'}"
+        )
+    if task.key is None or not task.by_caller:
+        raise ConfigurationError(
+            f'task {task.name}: ignore= needs key= and retry="caller", because only the next call with the '
+            "same key can bring those arguments again"
+        )
+    return replace(task, ignore=frozenset([*names, *beneath]).intersection(parameters))
+
+
+def how_to_ignore(task: TaskSpec, names: Iterable[str]) -> str:
+    """Return the declaration with which the task would ignore these parameters too."""
+    wanted = task.ignore.union(names)
+    listed = json.dumps([name for name in task.signature.parameters if name in wanted], ensure_ascii=False)
+    return f'@durable_task(key=..., retry="caller", ignore={listed})'
+
+
+def cure_for_unstorable(task: TaskSpec, name: str, value: object) -> str:
+    """Say what to do about an argument that can't be stored."""
+    cure = "Pass an identifier (an id, a URL) and build the object inside the task"
+    if _is_session(type(value)) or task.events:
+        return cure
+    also = "" if name == "self" else ". If an effect takes it, list it in that effect's ignore= too"
+    return f"{cure}. Or let each call bring its own, by {how_to_ignore(task, [name])}{also}"
+
+
+def loan_of(task: TaskSpec, arguments: dict[str, Any]) -> Loan:
+    """Return a call's ignored arguments. Raises ConfigurationError for a database session or connection."""
+    lent = {name: value for name, value in arguments.items() if name in task.ignore}
+    for name, value in lent.items():
+        if _is_session(type(value)):
+            raise ConfigurationError(
+                f"task {task.name} was not executed, because its argument {name!r} is a database session or "
+                f"connection. {_WRITE_OUTSIDE}"
+            )
+        # Many senders only read through it, so this is no error.
+        if _has_session(value) and is_first_in_process("lent session", task.name):
+            warn(
+                f"task {task.name} must not write through the database session of {name!r}. {_WRITE_OUTSIDE}"
+            )
+    return Loan(lent)
+
+
+def _is_session(kind: type) -> bool:
+    of_drivers = (one for one in kind.__mro__ if str(one.__module__).partition(".")[0] in _DRIVERS)
+    return any(hasattr(one, "rollback") or hasattr(one, "transaction") for one in of_drivers)
+
+
+def _has_session(value: object) -> bool:
+    """Whether the value is an attached SQLAlchemy row, or has a session as an attribute or an item."""
+    parts = value if type(value) is dict else vars(value) if type(value).__dictoffset__ else {}
+    attached_to = getattr(parts.get("_sa_instance_state"), "session", None)
+    return any(map(_is_session, {*map(type, [*parts.values(), attached_to])}))

@@ -1,0 +1,112 @@
+"""Decides what an effect does when a later call of a task with ``ignore=`` gives it other arguments.
+
+After a failure, they get a new record, such as ``charge (try 2)``. That is a new step, so ``divergence.py``
+stops it while an earlier try, or any other step that it skips, may have been applied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from effectlog._base.model import EffectState
+from effectlog._base.printable import effect_command
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.decorators.spec import EffectCall
+from effectlog._core.effects.doubt_policy import stored_contract
+from effectlog._core.effects.replay import next_step
+from effectlog._core.keys import OtherSecretError, operation_id
+from effectlog.errors import EffectConflict
+from effectlog.store.from_url import store_flag
+from effectlog.store.rows import EffectRow
+from effectlog.store.rules.effects import is_decided
+from effectlog.store.rules.undo import happened
+
+
+def as_tried(attempt: Attempt, call: EffectCall) -> EffectCall:
+    """Return the call under the key of its try. Stop the attempt if it could replace an applied request."""
+    chosen: dict[str, str] = attempt.journal.earlier_steps.tries
+    if call.key in chosen:  # Within one attempt, a key stands for one operation, as in any task.
+        return replace(call, key=chosen[call.key])
+    tried = _choose(attempt, call)
+    return replace(tried, key=chosen.setdefault(call.key, tried.key))
+
+
+def _choose(attempt: Attempt, call: EffectCall) -> EffectCall:
+    tries, unused = [], call.key
+    while unused in attempt.journal:
+        tries.append(attempt.journal[unused])
+        unused = f"{call.key} (try {len(tries) + 1})"
+    if not tries:
+        return call
+    # A former owner may report a success after the next try has failed.
+    effect = next((one for one in reversed(tries) if may_be_applied(attempt, one)), tries[-1])
+    call = replace(call, key=effect.key)
+    if not (names := _differing(attempt, effect, call)):
+        return call
+    if effect.state is EffectState.FAILED:
+        return replace(call, key=unused)
+    other = f"another {', '.join(names)}"
+    # A later decline may be about the value that this effect has passed on, such as an attached card.
+    declined = any(one.final and one.started_at > effect.started_at for one in attempt.run.effects)
+    if effect.unsettled or declined or not attempt.task.ignore.issuperset(names):
+        raise conflict(attempt, call.key, f"effect {call.key!r} with {other}", "it", call.key, names)
+    attempt.warn(
+        call.key,
+        f"effect {call.key!r} of run {attempt.run_id} was completed with {other}, so its result is replayed, "
+        "and nothing is sent. If this is a second operation, give it another run key",
+    )
+    return replace(call, spec=replace(call.spec, ignore=call.spec.ignore.union(names)))
+
+
+def _differing(attempt: Attempt, effect: EffectRow, call: EffectCall) -> list[str]:
+    try:
+        next_step(effect, call, attempt.runtime.seals)
+    except EffectConflict as error:
+        return error.parameters
+    except OtherSecretError:
+        pass  # The call itself reports this, as it does a record of another function.
+    return []
+
+
+def may_be_applied(attempt: Attempt, effect: EffectRow) -> bool:
+    """Whether the destination may have the effect. With ``ignore=``, only proof of a failure rules it out."""
+    if effect.unsettled or happened(effect):
+        return True
+    return bool(attempt.task.ignore) and (_predates_ignore(attempt) or _is_guessed(effect))
+
+
+def _predates_ignore(attempt: Attempt) -> bool:
+    """Whether the run has stored all of its arguments, so that a worker may yet send them."""
+    return not attempt.run.row.needs_call and attempt.run.row.task in attempt.task.names
+
+
+def _is_guessed(effect: EffectRow) -> bool:
+    """Whether a person's "not applied" may be wrong, which is safe only while the operation id stays."""
+    if effect.final or not is_decided(effect) or (contract := stored_contract(effect)) is None:
+        return False
+    same_id = effect.operation_id == operation_id(effect.run_id, effect.key, effect.generation)
+    return same_id and contract.deduplicates
+
+
+def conflict(
+    attempt: Attempt, key: str, step: str, missed: str, missed_key: str, names: Sequence[str] = ()
+) -> BaseException:
+    """Stop the attempt before a step that may replace an earlier one. Return the signal to raise."""
+    run_id, effect = attempt.run_id, attempt.journal.get(missed_key)
+    if effect is None or happened(effect):
+        cure = "give an effect that replaces nothing, such as an alert, after_doubt=True. With "
+        cure += 'on_divergence="hold", a person can let the step pass'
+        cure = "list what may differ within one operation in the effect's ignore=" if names else cure
+    elif _predates_ignore(attempt):
+        cure = "use a new key if nothing was applied: the run is older than ignore=, and keeps its arguments"
+    else:
+        options = f"--not-applied --new-operation --by YOU{store_flag(attempt.store_name)}"
+        cure = "ask the destination, and resolve the effect. If it certainly was not applied: "
+        cure += f"'{effect_command('resolve', run_id, missed_key, options)}'"
+    problem = (
+        f"run {run_id} didn't start {step}, because an earlier call may have applied {missed}. Call again "
+        f"with that call's values, or {cure}"
+    )
+    return attempt.misuse(EffectConflict(problem, run_id=run_id, effect_key=key, parameters=list(names)))

@@ -1,0 +1,315 @@
+"""Danger: an ignored argument reaches the store, a worker or another caller, or nothing resumes its run."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import sqlite3
+import threading
+import weakref
+from contextlib import closing
+from typing import Any
+
+import pytest
+from support.cards import Declined, charging, declines, lending, times_out
+from support.on_each_store import log, reached, store
+from support.providers import current, providers, send_async, task
+
+from effectlog import (
+    ConfigurationError,
+    EffectLog,
+    EffectLogWarning,
+    EffectRejected,
+    EncodingError,
+    IdempotencyConflict,
+    NotApplied,
+    RunHeld,
+    current_log,
+    durable_task,
+    effect,
+)
+from effectlog._core.features.once import call as once
+from effectlog._core.runs import run_here
+from effectlog._core.worker import maintenance
+from effectlog.testing import crash_matrix
+
+__all__ = ["log", "providers", "store"]
+
+
+class Shop:
+    def __init__(self, account: str = "main") -> None:
+        self.account, self.lock, self.keys = account, threading.Lock(), []
+
+    @durable_task(key="{self.account}:{order}", retry="caller", ignore=["self", "card"])
+    @effect(key="charge", in_doubt="hold", final=Declined, ignore=["api_key"])
+    def pay(self, order: int, card: str, api_key: str = "default", cents: int = 5) -> int:
+        self.keys.append(api_key)
+        if card.endswith("expired"):
+            raise Declined
+        return cents
+
+
+# --- What a call lends --------------------------------------------------------------------------------------
+
+
+def test_the_function_gets_the_callers_objects_and_nothing_keeps_them(tmp_path, caplog, recwarn) -> None:
+    caplog.set_level(logging.DEBUG)
+    shop = Shop()
+    with EffectLog(tmp_path / "shop.db") as log:
+        with pytest.raises(Declined):
+            shop.pay(1, "secret card, expired", "secret key")
+        assert shop.pay(1, "secret card", api_key="another secret") == 5
+        assert shop.keys == ["secret key", "another secret"]
+        (record,) = log.sync.list_runs()
+    assert record.args == {"order": 1, "(ignored)": ["api_key", "card", "self"]}
+    assert b"secret" not in b"".join(file.read_bytes() for file in tmp_path.glob("*.db*") if file.is_file())
+    assert "secret" not in caplog.text
+    assert not recwarn.list
+
+
+async def test_an_attempt_that_outlives_its_call_drops_the_lent_objects(log) -> None:
+    from effectlog._core.context import attempt_or_none
+
+    kept = []
+
+    @lending
+    async def pay(card: Shop) -> None:
+        kept.append(attempt_or_none())  # As a pooled connection does, through its context.
+
+    lent = weakref.ref(shop := Shop())
+    await pay(shop)
+    del shop
+    await log.list_runs()  # The loop drops its finished callbacks.
+    gc.collect()
+    assert kept
+    assert lent() is None
+
+
+def test_each_way_to_call_lends_and_a_key_may_read_a_lent_object(store) -> None:
+    shop, other = Shop(), Shop("other")
+    with EffectLog(store) as log:
+        shop.pay.once("a key", 1, "A", "once")
+        log.sync.run(Shop.pay, shop, 2, "A", "run")
+        shop.pay.with_options(correlation_id="Ada")(3, "A", cents=7)
+        other.pay(3, "A")
+        with pytest.raises(IdempotencyConflict, match="another cents"):
+            shop.pay(3, "A", cents=8)
+    assert (shop.keys, other.keys) == (["once", "run", "default"], ["default"])
+
+
+async def test_a_redelivered_webhook_ships_once_the_conflicts_advice_is_followed(log, providers) -> None:
+    async def deliver(event: str, sent_at: int) -> None:
+        await send_async(event)
+
+    before = task(deliver, "caller", key="{event}")
+    providers.down("paid")
+    with pytest.raises(ConnectionRefusedError):
+        await before("paid", 1)
+    with pytest.raises(IdempotencyConflict, match=r'key=\.\.\., retry="caller", ignore=\["sent_at"\]'):
+        await before("paid", 2)
+    after = lending(deliver, "sent_at", "{event}", aliases=before.spec.name)
+    await after("paid", 3)
+    await after("paid", 4)
+    assert providers.applied == ["paid"]
+
+
+async def test_code_without_ignore_does_not_execute_the_run_with_a_default(log, providers) -> None:
+    async def pay(card: str = "default") -> None:
+        await send_async(card)
+
+    providers.down("A")
+    with pytest.raises(ConnectionRefusedError):
+        await (pays := lending(pay))("A")
+    with pytest.raises(TypeError, match="ignore"):
+        await task(pay, "caller", key="order", aliases=pays.spec.name)()
+    assert not providers.applied
+
+
+async def test_an_error_that_quotes_a_secret_warns(log) -> None:
+    @effect(key="post", ignore="token", not_applied=OSError)
+    async def post(token: str) -> None:
+        raise OSError(f"no route to /bot{token}/send")
+
+    with pytest.warns(EffectLogWarning, match="quotes its ignored argument 'token'"), pytest.raises(OSError):
+        await lending(post, "token")("123456:secret")
+
+
+def test_the_crash_matrix_lends_in_every_round() -> None:
+    crash_matrix(Shop.pay, shop := Shop(), 1, "A", "lent").raise_if_unsafe()
+    assert set(shop.keys) == {"lent"}
+
+
+# --- Refusals -----------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("options", "why"),
+    [
+        ({"key": "k", "ignore": "card"}, 'needs key= and retry="caller"'),
+        ({"retry": "caller", "ignore": "card"}, 'needs key= and retry="caller"'),
+        (
+            {"key": "k", "retry": "caller", "ignore": ["crad"]},
+            "'crad', which is not among its parameters: card",
+        ),
+        ({"key": "k", "retry": "caller", "ignore": True}, "ignore="),
+    ],
+)
+def test_a_declaration_that_cannot_work_is_refused(options: dict[str, Any], why: str) -> None:
+    with pytest.raises(ConfigurationError, match=why):
+        durable_task(**options)(lambda card: card)
+
+
+async def test_an_enqueue_and_a_connection_are_refused_and_record_nothing(log) -> None:
+    pay = lending(charging())
+    with pytest.raises(ConfigurationError, match="enqueue another task"):
+        await log.enqueue(pay, "A")
+    with pytest.raises(ConfigurationError, match="enqueue another task"):
+        await log.enqueue_many(pay, [("A",)])
+    with closing(sqlite3.connect(":memory:")) as lent, pytest.raises(ConfigurationError, match="session"):
+        await pay(lent)
+    assert await log.list_runs() == []
+
+
+async def test_an_unstorable_argument_leads_to_ignore_unless_it_is_a_connection(log) -> None:
+    async def pay(client: object) -> None: ...
+
+    with pytest.raises(EncodingError, match=r'key=\.\.\., retry="caller", ignore=\["client"\].*effect'):
+        await task(pay, key="order")(Shop())
+    with closing(sqlite3.connect(":memory:")) as connection, pytest.raises(EncodingError) as caught:
+        await task(pay, key="order")(connection)
+    assert "ignore=" not in str(caught.value)
+
+
+def test_a_session_is_refused_and_an_object_that_has_one_warns_once(tmp_path, recwarn) -> None:
+    from sqlalchemy import Column, Integer, create_engine, orm
+
+    class Order(orm.declarative_base()):
+        __tablename__ = "orders"
+        id = Column(Integer, primary_key=True)
+
+    def lend(value: object) -> list[str]:
+        recwarn.clear()
+        pay = lending(lambda card: None)
+        pay(value)
+        pay(value)
+        return [one.filename for one in recwarn]
+
+    with EffectLog(tmp_path / "shop.db"), orm.Session(engine := create_engine("sqlite://")) as session:
+        for refused in (session, orm.scoped_session(orm.sessionmaker(engine))):
+            with pytest.raises(ConfigurationError, match="Keep the session in the caller"):
+                lend(refused)
+        session.add(attached := Order())
+        service = Shop()
+        assert lend(service) == lend(Order()) == lend(engine) == []
+        service.session = session
+        assert lend(service) == lend(attached) == lend({"db": session}) == [__file__]
+
+
+# --- Several callers ----------------------------------------------------------------------------------------
+
+
+def through_another_task(pay: Any) -> Any:
+    async def checkout(card: str) -> str:
+        return await pay(card)
+
+    return task(checkout, "caller", key="{card}")
+
+
+@pytest.mark.parametrize("nested", [False, True])
+async def test_a_caller_that_waited_for_a_decline_tries_its_own_card(log, providers, nested, monkeypatch):
+    began, waits, charge = asyncio.Event(), threading.Event(), charging()
+    claimable_in = run_here.claimable_in
+    for module in (once, run_here):
+        monkeypatch.setattr(module, "claimable_in", lambda *args: waits.set() or claimable_in(*args))
+
+    @lending
+    async def pay(card: str) -> str:
+        began.set()
+        await asyncio.to_thread(waits.wait, 30)
+        return await charge(card)
+
+    declines("A")
+    first = asyncio.create_task(pay("A"))
+    await began.wait()
+    assert await (through_another_task(pay) if nested else pay)("B") == "B"
+    with pytest.raises(Declined, match="A"):
+        await first
+
+
+@pytest.mark.parametrize("nested", [False, True])
+async def test_racing_callers_each_get_their_own_decline_and_then_one_pays(log, providers, nested) -> None:
+    pay = lending(charging())
+    calls = through_another_task(pay) if nested else pay
+    declines(*"ABCDEF")
+    errors = await asyncio.gather(*map(calls, "ABCDEF"), return_exceptions=True)
+    assert list(map(str, errors)) == list("ABCDEF")
+    assert await asyncio.gather(*map(calls, "GHIJ")) == providers.applied * 4
+
+
+@pytest.mark.filterwarnings("ignore:.*could not be stored")
+async def test_only_the_call_that_has_lent_an_object_gets_it_back(log) -> None:
+    @lending
+    async def pay(card: Shop) -> Any:
+        return card
+
+    shops = [Shop() for _ in range(4)]
+    results = await asyncio.gather(*map(pay, shops))
+    assert [one is shop for one, shop in zip(results, shops, strict=True) if type(one) is Shop] == [True]
+
+
+async def test_concurrency_limits_the_calls(log) -> None:
+    running, seen = set(), []
+
+    async def pay(order: int, card: str) -> None:
+        running.add(order)
+        await current_log().list_runs()
+        seen.append(len(running))
+        running.remove(order)
+
+    pays = lending(pay, key="{order}", concurrency=1)
+    await asyncio.gather(*(pays(order, "A") for order in range(3)))
+    assert seen == [1, 1, 1]
+
+
+# --- Who resumes the run ------------------------------------------------------------------------------------
+
+
+async def test_no_worker_claims_the_run(log, providers) -> None:
+    pay, later = lending(charging(in_doubt="hold")), task(lambda: None)
+    times_out("A")
+    with pytest.raises(RunHeld) as held:
+        await pay("A")
+    await log.resolve(held.value.run_id, "charge", NotApplied(), by="Ada")
+    async with log.worker(tasks=[pay, later], concurrency=1):
+        await (await log.enqueue(later)).result()
+    (record,) = await log.list_runs(task=pay)
+    assert (record.state, len(record.attempts)) == ("pending", 1)
+
+
+async def test_a_call_notices_an_expired_question(log, providers) -> None:
+    pay = lending(charging(approval="Charge?", approval_within=1))
+    with pytest.raises(EffectRejected, match="not approved in time"):
+        async with asyncio.timeout(30):
+            while True:
+                try:
+                    await pay("A")
+                except RunHeld:
+                    await asyncio.sleep(0.05)
+
+
+@pytest.mark.parametrize("by_worker", [False, True])
+async def test_a_calling_run_resumes_soon_after_a_decision(log, providers, by_worker, monkeypatch) -> None:
+    monkeypatch.setattr(maintenance, "DEAL_INTERVAL", 0.05)
+    ten_minutes = property(lambda _: 600.0, lambda *_: None)
+    monkeypatch.setattr(once._ExecutingWait, "_backoff", ten_minutes, raising=False)
+    checkout = through_another_task(lending(charging(in_doubt="hold")))
+    times_out("A")
+    with pytest.raises(RunHeld) as held:
+        await checkout("A")
+    await log.resolve(held.value.run_id, "charge", NotApplied(), by="Ada")
+    if by_worker:
+        async with log.worker(tasks=[checkout]):
+            await reached(await log.find_run(checkout, "A"), "succeeded")
+    assert await asyncio.wait_for(checkout("A"), 30) == "A"
+    assert current.applied == ["A"]
