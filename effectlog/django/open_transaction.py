@@ -112,7 +112,8 @@ def admit(runtime: Runtime, task: TaskSpec, found: list[Any], arguments: dict[st
     if changed and runtime.is_first("changed row", task.name):
         warn(
             f"task {task.name} set {', '.join(changed)}. After a rollback that change is lost, because the "
-            "repeated call only gets the recorded result. Return the value, and let the caller assign it"
+            "repeated call only gets the recorded result. Return the value, and let the caller assign it",
+            task.function,
         )
 
 

@@ -144,7 +144,7 @@ def drop_a_session(db: Any) -> None:
 
 
 CORRECT: dict[str, Any] = {
-    "reads": lambda db: db.scalars(select(Order).with_for_update()).all(),
+    "reads": lambda db: db.scalars(select(Order)).all(),
     "commits and reads": lambda db: (pay(db), db.commit(), db.get(Order, 1)),
     "commits the connection": lambda db: (flush(db), db.connection().commit()),
     "rolls back and reads": lambda db: (flush(db), db.rollback(), db.get(Order, 1)),
