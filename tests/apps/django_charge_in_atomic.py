@@ -10,9 +10,13 @@ import django
 
 django.setup()
 
+from unittest import mock
+
 from asgiref.sync import async_to_sync
 from django import test
 from django.db import connection, transaction
+from django.http import HttpResponse
+from django.urls import path
 from shop.checkout import check_out
 from shop.models import Order
 
@@ -21,6 +25,39 @@ from effectlog.django import get_log
 from effectlog.django.testing import temporary_log
 
 SENT = []
+
+
+class Declined(Exception): ...
+
+
+class Payable(Order):
+    class Meta:
+        app_label, proxy = "shop", True
+
+    @durable_task(key="order:{self.pk}", retry="caller", ignore=["self", "card"])
+    @effect(key="charge", in_doubt="hold", final=Declined)
+    def pay(self, card):
+        SENT.append((card, self.email))
+        if card == "empty":
+            raise Declined
+        return f"ch_{card}"
+
+    @durable_task(key="order:{self.pk}", retry="caller", ignore=["self"])
+    @effect(key="charge", in_doubt="hold")
+    def pay_and_assign(self):
+        self.charge_id = f"ch_{Order.objects.count()}"
+
+
+def pay(request, pk, card):
+    order = Payable.objects.select_for_update().get(pk=pk)
+    order.charge_id = order.pay(card)
+    order.save()
+    if "fail" in request.GET:
+        raise LookupError
+    return HttpResponse()
+
+
+urlpatterns = [path("<int:pk>/<card>", pay)]
 
 
 @contextmanager
@@ -63,6 +100,29 @@ class Admitted(Base):
             first = Order.objects.get(pk=self.order.pk).charge_id
         check_out(self.order.pk)
         assert Order.objects.get(pk=self.order.pk).charge_id == first != ""
+
+    @test.override_settings(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["testserver"], DEBUG=False)
+    def test_under_atomic_requests_a_second_card_pays_once(self):
+        self.enterContext(mock.patch.dict(connection.settings_dict, ATOMIC_REQUESTS=True))
+        for card, error in ("empty", Declined), ("empty", Declined), ("visa?fail", LookupError):
+            with self.assertRaises(error):
+                test.Client().post(f"/{self.order.pk}/{card}")
+            assert Order.objects.get(pk=self.order.pk).charge_id == ""
+        test.Client().post(f"/{self.order.pk}/visa")
+        assert Order.objects.get(pk=self.order.pk).charge_id == "ch_visa"
+        assert [card for card, _ in SENT] == ["empty", "visa"]
+
+    def test_an_ignored_row_is_neither_loaded_nor_refreshed(self):
+        order = Payable.objects.get(pk=self.order.pk)
+        order.email = "unsaved"
+        with transaction.atomic():
+            order.pay("visa")
+        assert (SENT, order.email) == ([("visa", "unsaved")], "unsaved")
+
+    def test_a_method_that_queries_and_sets_a_field_warns_of_both(self):
+        with transaction.atomic():
+            Payable.objects.get(pk=self.order.pk).pay_and_assign()
+        self.assert_warned("queries the database", "set self.charge_id")
 
     def test_an_async_sender_sends_once(self):
         @self.sender
