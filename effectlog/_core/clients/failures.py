@@ -211,8 +211,13 @@ NOT_SENT_BOTOCORE: Final = _group(
 
 def _by_stripe(error: BaseException) -> bool:
     """Whether Stripe's generic connection error was caused by a failure to connect on the first try."""
+    return is_first(error, "stripe") and never_connected(error)
+
+
+def never_connected(error: object) -> bool:
+    """Whether the one try that has raised this error of Stripe's SDK failed to connect."""
     groups = (NOT_SENT_HTTPX, NOT_SENT_REQUESTS, NOT_SENT_AIOHTTP, NOT_SENT_SOCKET)
-    return is_first(error, "stripe") and any(isinstance(cause, groups) for cause in _causes(error))
+    return isinstance(error, Exception) and any(isinstance(cause, groups) for cause in _causes(error))
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:

@@ -11,7 +11,7 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from effectlog._base.internals.of_clients import is_a
-from effectlog._core.clients.failures import NOT_SENT
+from effectlog._core.clients.failures import NOT_SENT, never_connected
 
 _UNAUTHORIZED, _DECLINED, _IN_FLIGHT = 401, 402, 409
 _REFUSALS: Final = {
@@ -36,6 +36,8 @@ class Sent(Struct):
     """Whether effectlog chose the key, so that a resend would get the same response."""
     lost_try: bool = False
     """Whether the SDK has repeated a try whose outcome is unknown."""
+    unsent_try: bool = False
+    """Whether it has repeated one that failed to connect."""
     status: int | None = None
     answer: int | None = None
     """A hash of the key and the body of a successful response."""
@@ -45,7 +47,8 @@ class Sent(Struct):
     @property
     def may_be_applied(self) -> bool:
         if not self.writes or self.status is None:
-            return self.writes and not isinstance(self.error, NOT_SENT)
+            all_unsent = self.unsent_try and not self.lost_try and never_connected(self.error)
+            return self.writes and not (all_unsent or isinstance(self.error, NOT_SENT))
         if self.status == _UNAUTHORIZED:
             return False
         # Stripe stores a 402 under the key. Most other refusals come before it looks for a lost try.
@@ -72,7 +75,7 @@ def refusal_of(
 ) -> Literal["declined", "refused"] | None:
     """Return "declined" for a 402 that a resend would get again, or "refused" if nothing was applied.
 
-    With ``all_kinds``, an outage, a wrong API key and a rate limit count too. Otherwise a resend settles those.
+    With ``all_kinds``, an outage, a wrong API key and a rate limit count too. Otherwise they are resent.
     """
     # Even an open read belongs to concurrent code, which may write next.
     if any(one.may_be_applied or not one.v1 or (one.status or one.error) is None for one in sent):

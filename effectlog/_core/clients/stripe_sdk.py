@@ -22,6 +22,7 @@ from wrapt import register_post_import_hook
 
 from effectlog._base.contract import Destination
 from effectlog._base.user_warnings import warn
+from effectlog._core.clients.failures import never_connected
 from effectlog._core.clients.one_request import InventedKey, Sending
 from effectlog._core.clients.stripe_refusals import Sent
 from effectlog._core.context import Request, current_request, derived_key, place
@@ -101,8 +102,10 @@ def _noting_retries(decide: Callable[..., bool]) -> Callable[..., bool]:
     def noting(client: Any, response: Any, *args: Any, **kwargs: Any) -> bool:
         again, here = decide(client, response, *args, **kwargs), current_request()
         if again and here is not None and (response is None or response[1] != _TOO_MANY):
+            unsent = response is None and any(map(never_connected, args))
             for sent in here.to_stripe:
-                sent.lost_try |= sent.status is None
+                sent.unsent_try |= unsent
+                sent.lost_try |= sent.status is None and not unsent
         return again
 
     return noting

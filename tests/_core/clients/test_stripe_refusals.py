@@ -11,19 +11,29 @@ import threading
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
 import httpx
 import pytest
 import stripe
+from support.cards import lending
 from support.earlier import let_pass
 from support.own_log import log
 from support.released_builds import FOURTH, ROOT, environment_of
 from support.stripe_server import StripeServer, stripe_server
 
-from effectlog import EffectFailed, EffectLog, RunFailed, RunHeld, current_attempt, durable_task, effect
+from effectlog import (
+    EffectConflict,
+    EffectFailed,
+    EffectLog,
+    RunFailed,
+    RunHeld,
+    current_attempt,
+    durable_task,
+    effect,
+)
 from effectlog.clients.failures import NOT_SENT_STRIPE
 from effectlog.clients.httpx import EffectKeyTransport
 from effectlog.clients.stripe import request_options
@@ -343,3 +353,46 @@ def test_no_version_repeats_the_others_request_under_another_key(
     assert ("0.2 has begun" in done.stderr) == (starts.startswith("0.2") and build == "today")
     assert len(server.applied) == 2
     assert set(server.keys) == {name.split()[1] for name in server.applied}
+
+
+@pytest.mark.parametrize("client", [stripe.RequestsClient, None], ids=["requests", "httpx"])
+@pytest.mark.parametrize(
+    ("answers", "may_follow"),
+    [
+        ([402], True),
+        ([429], True),
+        (["down"] * 3, True),
+        ([LOST, "down", "down"], False),
+        (["down", LOST, "down"], False),
+        (["down", "down", LOST], False),
+        ([None, 402], False),  # The decline is that of a second write.
+    ],
+    ids=str,
+)
+async def test_another_card_follows_only_if_no_try_of_the_sdk_may_have_paid(
+    answers: list[Any], may_follow: bool, client: Any, server: StripeServer, log: EffectLog, monkeypatch
+) -> None:
+    @lending
+    @effect(key="pay", destination=CONTRACT, final=stripe.CardError)
+    def pay(card: str) -> None:
+        charge(source=card, max_network_retries=2)
+        stripe.Transfer.create(amount=4)
+
+    http = client() if client else stripe.default_http_client
+    send, left = http.request, [*answers]
+
+    def request(method: str, url: str, *args: Any, **options: Any) -> Any:
+        if (answer := left.pop(0) if left else None) == "down":
+            url = f"http://127.0.0.1:{closed.getsockname()[1]}"
+        server.refusals, server.loses = [answer] if isinstance(answer, int) else [], int(answer == LOST)
+        return send(method, url, *args, **options)
+
+    monkeypatch.setattr(http, "request", request)
+    monkeypatch.setattr(stripe, "default_http_client", http)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        with pytest.raises(stripe.StripeError):
+            await asyncio.to_thread(pay, "A")
+    assert not left
+    with nullcontext() if may_follow else pytest.raises(EffectConflict):
+        await asyncio.to_thread(pay, "B")
