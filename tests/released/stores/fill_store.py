@@ -14,7 +14,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -24,7 +24,7 @@ from opentelemetry.trace import NonRecordingSpan, SpanContext, use_span
 from support.crash_harness import stop_between_writes
 from support.released_stores import contents, requests
 
-from effectlog import Applied, EffectLog, NotApplied
+from effectlog import Applied, EffectLog, NotApplied, RunFailed
 
 if TYPE_CHECKING:
     from effectlog.sync import SyncLog, SyncRun
@@ -238,6 +238,10 @@ def leave_the_rest(log: SyncLog) -> None:
         runs.enqueue(log, app.one_a_customer, order, customer)
     log.enqueue_many(app.buy, [(f"many-{number}", number) for number in range(5)])
     log.emit("order.placed", app.ORDER, idempotency_key="event-2")
+    for order, second in {"lent-declined": "expired too", "lent-doubt": "slow", "lent-paid": "good"}.items():
+        for card in ("expired", second):
+            with suppress(RunFailed):
+                log.run(app.pays_by_card, order, card)
 
 
 def main() -> None:

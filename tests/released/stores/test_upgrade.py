@@ -21,6 +21,7 @@ from support.terminal import Terminal
 from effectlog import (
     ActionRefused,
     Applied,
+    EffectConflict,
     EffectLog,
     IdempotencyConflict,
     NotApplied,
@@ -131,7 +132,7 @@ def test_a_known_key_makes_another_run(store: str, app: Any) -> None:
         runs = log.list_runs(limit=10_000)
         for run in runs:
             key = run.idempotency_key
-            if key is not None and not key.startswith(("event-", "dead:", "tick:")):
+            if key is not None and not key.startswith(("event-", "dead:", "tick:", "lent-")):
                 args = log.get_run(run.id).record().args
                 token = app.tenant.set("acme" if key.startswith("acme") else "default")
                 again = log.enqueue(tasks[run.task].with_options(idempotency_key=key), **args)
@@ -180,7 +181,7 @@ def test_a_command_fails_on_what_is_stored(sample: Path, store: str, tmp_path: P
     terminal, runs = Terminal(tmp_path, store), expected(sample)["runs"]
     first = (
         "was up to date"
-        if sample.parent.name in ("b95408f", "ac49cf5", "9de017a", "24a55f9")
+        if sample.parent.name in ("b95408f", "ac49cf5", "9de017a", "24a55f9", "cd46339")
         else "is brought up to date by 00"
     )
     assert f"the schema {first}" in terminal.inside("migrate").out
@@ -195,6 +196,18 @@ def test_a_command_fails_on_what_is_stored(sample: Path, store: str, tmp_path: P
     assert terminal.inside("doctor", "--json").json["states"].items() >= states.items()
 
 
+def pay_by_card(app: Any) -> None:
+    """Finish the runs that only a call can resume."""
+    with pytest.raises(PermissionError):
+        app.pays_by_card("lent-declined", "expired too")
+    with pytest.raises(EffectConflict):
+        app.pays_by_card("lent-doubt", "new")
+    assert app.pays_by_card("lent-paid", "new") == "good"
+    assert not app.LEDGER.exists()
+    assert app.pays_by_card("lent-declined", "new") == "new"
+    assert app.pays_by_card("lent-doubt", "slow") == "slow"
+
+
 @pytest.mark.slow
 def test_a_worker_repeats_what_was_sent(sample: Path, store: str, app: Any) -> None:
     stored = expected(sample)["runs"]
@@ -205,6 +218,8 @@ def test_a_worker_repeats_what_was_sent(sample: Path, store: str, app: Any) -> N
                 opened.sync.get_run(run_id).undo(by="Ada")
             with pytest.raises(ActionRefused, match="its undo has begun"):
                 opened.sync.get_run(run_id).retry()
+        if opened.sync.list_runs(task=app.pays_by_card):
+            pay_by_card(app)
         bring_to_their_ends(opened.sync, store, stored.keys() - undone.keys())
         found = contents(opened.sync)["runs"]
     ledger = requests(sample / "ledger.jsonl") + requests(app.LEDGER)
