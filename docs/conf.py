@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 # The sidebar. A page of docs/ that is missing here fails the build.
 NAVIGATION = {
     "Begin here": "start quickstart http mail existing_code examples when_to_use",
-    "Write tasks": "runs once undo approvals waiting schedules child_runs concurrent_calls transactions values",
+    "Write tasks": "runs once ignored_arguments undo approvals waiting schedules child_runs concurrent_calls transactions values",
     "Make them safe": "doubt errors between_effects reconcile testing limits",
     "Use it with": "django fastapi idempotency_key flask keep_your_queue agents cron",
     "Operate": (
