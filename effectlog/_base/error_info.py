@@ -13,6 +13,7 @@ from typing import Any, TypeVar, cast
 from effectlog._base.caused_by import by_class
 from effectlog._base.internals.callers import user_frame_indexes, without_our_frames
 from effectlog._base.model import ErrorInfo
+from effectlog._base.printable import NEXT_CALL
 from effectlog._compat.earlier_paths import loaded
 from effectlog.errors import EffectFailed, EffectLogError, RunFailed
 
@@ -59,7 +60,7 @@ def describe(error: BaseException) -> ErrorInfo:
 def _ends_for_good(error: BaseException) -> bool:
     if isinstance(error, RunFailed):
         stored = (vars(error).get(name) or "" for name in ("type_name", "message", "traceback"))
-        return is_final(ErrorInfo(*map(str, stored)))
+        return is_final(ErrorInfo(*map(str, stored))) and not text_of(error).endswith(NEXT_CALL)
     return isinstance(error, EffectFailed)
 
 

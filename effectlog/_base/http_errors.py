@@ -20,6 +20,14 @@ def status_of(error: BaseException) -> int | None:
     return next((status for status in map(_as_status, candidates) if status is not None), None)
 
 
+def error_status(value: Any) -> int | None:
+    """Return the status of an HTTP response, if it is 429 or 5xx."""
+    if type(value).__name__.endswith(("Response", "HTTPError")) and attribute(value, "headers") is not None:
+        status = status_of(value) or 0
+        return status if status == 429 or status >= 500 else None  # noqa: PLR2004 - HTTP
+    return None
+
+
 def headers_of(error: BaseException) -> dict[str, str]:
     """Return the headers of the response attached to an exception, with lower-case names."""
     response = attribute(error, "response")

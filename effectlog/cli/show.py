@@ -174,7 +174,8 @@ def _described(
             f"its undo is a run of its own:\n    effectlog show {around.undo.run_id}{commands.store}"
         )
     elif record.dead_letter and not doubts and around.undo is None:
-        parts.append(f"to dismiss and delete it: effectlog erase {shell_word(record.id)}{commands.store}")
+        if not stored.row.needs_call:  # An erased run would take no other card.
+            parts.append(f"to dismiss and delete it: effectlog erase {shell_word(record.id)}{commands.store}")
         parts.append(_another_round(record, commands.store, needs_call=stored.row.needs_call))
     return "\n\n".join(parts)
 

@@ -14,6 +14,7 @@ from typing import Any
 
 from asgiref.sync import AsyncToSync
 from django.core.exceptions import ObjectDoesNotExist
+from django.core.files import File
 from django.db import OperationalError, models
 
 from effectlog import ConfigurationError
@@ -107,7 +108,8 @@ def admit(runtime: Runtime, task: TaskSpec, found: list[Any], arguments: dict[st
         f"{name}.{field}"
         for name, before in rows.items()
         for field, value in before.items()
-        if not field.startswith("_") and vars(arguments[name]).get(field) is not value
+        if not field.startswith("_") and (now := vars(arguments[name]).get(field)) is not value
+        if not isinstance(now, File)  # A read wraps the file's name.
     ]
     if changed and runtime.is_first("changed row", task.name):
         warn(

@@ -66,7 +66,8 @@ def _failed_on_not_applied(run: StoredRun) -> bool:
         return False
     for one in run.effects:
         decided_later = one.resolved_by and (one.finished_at or 0) > (run.row.finished_at or 0)
-        if one.state is not EffectState.FAILED or one.final or one.late_attempt is not None or decided_later:
+        final = one.final and (one.attempt == run.row.attempt or not run.row.needs_call)
+        if one.state is not EffectState.FAILED or final or one.late_attempt is not None or decided_later:
             return False
     causes = error.traceback.rpartition("During handling of the above exception")[2]
     texts = f"{error.type}: {error.message}\n{causes}"

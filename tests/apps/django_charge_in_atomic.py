@@ -42,6 +42,12 @@ class Payable(Order):
             raise Declined
         return f"ch_{card}"
 
+    @classmethod
+    @durable_task(key="order:{pk}", retry="caller")
+    @effect(key="charge", in_doubt="hold")
+    def pay_by_id(cls, pk):
+        return "ch_1"
+
     @durable_task(key="order:{self.pk}", retry="caller", ignore=["self"])
     @effect(key="charge", in_doubt="hold")
     def pay_and_assign(self):
@@ -111,6 +117,10 @@ class Admitted(Base):
         test.Client().post(f"/{self.order.pk}/visa")
         assert Order.objects.get(pk=self.order.pk).charge_id == "ch_visa"
         assert [card for card, _ in SENT] == ["empty", "visa"]
+
+    def test_a_class_method_is_admitted(self):
+        with transaction.atomic():
+            assert Payable.pay_by_id(self.order.pk) == "ch_1"
 
     def test_an_ignored_row_is_neither_loaded_nor_refreshed(self):
         order = Payable.objects.get(pk=self.order.pk)

@@ -80,6 +80,18 @@ def pay_in_thread(key: Key) -> str:
     return app.state.log.sync.run(TASKS["usual"].with_options(idempotency_key=key), key, "")
 
 
+@durable_task(key="{key}", retry="caller", ignore="card")
+@effect(key="charge", not_applied=ConnectionRefusedError, final=BrokenPipeError)
+async def charge_card(key: str, card: str) -> None:
+    if card != "good":
+        raise BrokenPipeError if card == "expired" else ConnectionRefusedError
+
+
+@app.post("/card")
+async def pay_by_card(key: Key, card: str) -> None:
+    await charge_card(key, card)
+
+
 @app.post("/{task}")
 async def pay(task: str, key: Key, request: Request, second: bool = False, prefix: str = "") -> str:
     how = await request.json()
@@ -215,3 +227,13 @@ async def test_a_repeat_does_not_create_a_purged_child_again(log: EffectLog) -> 
     bank["up"] = 1
     answer = await post(how="child")
     assert (answer.status_code, "in part" in answer.text, await log.purge(0)) == (500, True, 2)
+
+
+@on_sqlite
+async def test_each_card_under_one_key_gets_its_own_answer(log: EffectLog) -> None:
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop") as client:
+        answers = [
+            await client.post("/card", params={"card": card}, headers={"Idempotency-Key": "k"})
+            for card in ("expired", "expired", "down", "good")
+        ]
+    assert [one.status_code for one in answers] == [402, 402, 503, 200]

@@ -146,6 +146,7 @@ def effect(
         ignored = frozenset((ignore,) if isinstance(ignore, str) else ignore)
         stored = qualified_name(function) if name is None else name
         inner, what = plain(function), f"effect {qualified_name(function)}"
+        ignored -= {_binder_of(inner).first}  # A method's object is never compared.
         spec = EffectSpec(
             name=check_name(f"@effect({key!r}): a name", stored),
             is_async=is_async(function),

@@ -76,6 +76,7 @@ def _is_session(kind: type) -> bool:
 
 def _has_session(value: object) -> bool:
     """Whether the value is an attached SQLAlchemy row, or has a session as an attribute or an item."""
-    parts = value if type(value) is dict else vars(value) if type(value).__dictoffset__ else {}
+    parts = getattr(value, "__dict__", {}) if type(value).__dictoffset__ else {}
+    parts = value if type(value) is dict else parts
     attached_to = getattr(parts.get("_sa_instance_state"), "session", None)
     return any(map(_is_session, {*map(type, [*parts.values(), attached_to])}))

@@ -13,6 +13,7 @@ from typing import Any, NoReturn
 
 from effectlog._base.caused_by import caused_by
 from effectlog._base.error_info import declared_failure, describe
+from effectlog._base.http_errors import error_status
 from effectlog._base.model import ErrorInfo, Policy
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import Attempt
@@ -184,6 +185,16 @@ class CallState:
             self._record_for_good(self.completion(None, why or describe(error).type))
             raise
         self._record_for_good(command)
+        if (status := error_status(value)) and self.attempt.runtime.is_first(
+            "error response", self.spec.name
+        ):
+            warn(
+                f"effect {self.spec.name} of run {self.attempt.run_id} returned a response with status {status}. "
+                "Whatever an effect returns is a success, so the request is never sent again. Raise an error "
+                "inside the effect, as response.raise_for_status() does",
+                self.call.function,
+                **self.extra,
+            )
         return result
 
     def completed(self, value: Any) -> tuple[c.FinishEffect, Any]:

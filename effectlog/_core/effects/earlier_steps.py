@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Any, Literal
 
-from effectlog._base.model import MAIL, NEEDS_CALL, MarkKind, Policy, RunState
+from effectlog._base.model import MAIL, NEEDS_CALL, EffectState, MarkKind, Policy, RunState
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stop import Unable
 from effectlog._core.decorators.registry import is_alert, registered
@@ -72,19 +72,21 @@ _ALL = 2**31 - 1
 async def load_earlier_steps(attempt: Attempt) -> None:
     """Prepare a later attempt, before its body begins. If the store can't be read, the attempt stops."""
     try:
-        children = await attempt.engine.read(_read_children(attempt.engine.store, attempt.run_id))
+        children = await attempt.engine.read(_read_children(attempt.engine.store, attempt))
     except StoreError as error:
         attempt.refuse(Unable(f"the runs that earlier attempts have started could not be read: {error}"))
     else:
         attempt.journal.earlier_steps = EarlierSteps(attempt, children)
 
 
-async def _read_children(store: Store, run_id: str) -> list[tuple[StoredSummary, bool]]:
+async def _read_children(store: Store, attempt: Attempt) -> list[tuple[StoredSummary, bool]]:
     """Return the runs that this run has created, each with whether it has or may yet have an effect."""
     children = []
-    for run in await store.find(RunFilter(parent_id=run_id, limit=_ALL)):
+    for run in await store.find(RunFilter(parent_id=attempt.run_id, limit=_ALL)):
         gave_up = run.row.state in (RunState.FAILED, RunState.CANCELLED)
         acted = not gave_up or run.completed or run.unsettled
+        if attempt.task.ignore and not acted and (whole := await store.get(run.row.id)):
+            acted = any(may_be_applied(attempt, effect) for effect in whole.effects)
         children.append((run, bool(acted or await store.find(RunFilter(parent_id=run.row.id, limit=1)))))
     return children
 
@@ -111,6 +113,8 @@ class EarlierSteps:
         """When each of the task's runs was started, by its step's key."""
         self._unanswered: dict[str, Step] = {}
         """The steps whose outcome no earlier attempt has acted on."""
+        self._last = (attempt.fence.attempt - 1, math.inf) if attempt.task.ignore else None
+        """With ``ignore=``, the place of a step that may have been applied during any earlier call."""
         self._lock = threading.Lock()
         self._ahead = _in_order([*self._effects(), *self._runs(children), *self._signals()])
         self.resumed_at = START
@@ -128,8 +132,10 @@ class EarlierSteps:
                 continue
             # Django's mail can declare none of the cures, and a deploy may have removed an effect.
             removed = alerts[effect.name] is None and not _calls_tool(effect)
-            minor = effect.name == MAIL or (removed and not strict)
+            minor = (effect.name == MAIL and not self._attempt.task.ignore) or (removed and not strict)
             place = effect.attempt, effect.finished_at or effect.started_at
+            if self._last and (effect.resolved_by or effect.state is not EffectState.COMPLETED):
+                place = self._last
             yield (step := Step(place, effect.key, effect.name, f"effect {effect.key!r}", minor))
             if effect.unsettled and effect.key not in self._followed:
                 self._unanswered[effect.key] = step
@@ -143,9 +149,7 @@ class EarlierSteps:
             name = tasks()[task].name if task in tasks() else task  # The stored name may be an alias by now.
             key, what = run_step(name, run_key)
             self.runs[key] = self._place(at)
-            # With other values, any earlier call may have restarted the run.
-            place = (attempt.fence.attempt - 1, math.inf) if attempt.task.ignore else self.runs[key]
-            return Step(place, key, name, what)
+            return Step(self._last or self.runs[key], key, name, what)
 
         # ``once`` may have joined a run that another caller had created.
         steps = _in_order(step_of(*joined) for joined in joined_keys(attempt.run.marks))

@@ -45,7 +45,7 @@ def _choose(attempt: Attempt, call: EffectCall) -> EffectCall:
     call = replace(call, key=effect.key)
     if not (names := _differing(attempt, effect, call)):
         return call
-    if effect.state is EffectState.FAILED:
+    if effect.state is EffectState.FAILED or call.spec.after_doubt:
         return replace(call, key=unused)
     other = f"another {', '.join(names)}"
     # A later decline may be about the value that this effect has passed on, such as an attached card.
@@ -95,11 +95,18 @@ def conflict(
 ) -> BaseException:
     """Stop the attempt before a step that may replace an earlier one. Return the signal to raise."""
     run_id, effect = attempt.run_id, attempt.journal.get(missed_key)
-    if effect is None or happened(effect):
-        cure = "give an effect that replaces nothing, such as an alert, after_doubt=True. With "
-        cure += 'on_divergence="hold", a person can let the step pass'
-        cure = "list what may differ within one operation in the effect's ignore=" if names else cure
-    elif _predates_ignore(attempt):
+    if effect is not None and happened(effect) and names:
+        cure = "make the later steps a task of their own: one of them has failed, perhaps over that value"
+        if not attempt.task.ignore.issuperset(names):
+            cure = (
+                "give the effect's parameter the name that the task ignores, so that its result is replayed"
+            )
+    elif effect is None or happened(effect):
+        cure = (
+            "resolve any doubt of that step. Declare an effect that replaces nothing, such as an alert, with "
+            'after_doubt=True. With on_divergence="hold", a person can let the step pass'
+        )
+    elif _predates_ignore(attempt) and not effect.unsettled:
         cure = "use a new key if nothing was applied: the run is older than ignore=, and keeps its arguments"
     else:
         options = f"--not-applied --new-operation --by YOU{store_flag(attempt.store_name)}"

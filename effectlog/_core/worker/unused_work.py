@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import re
 from typing import Any
 
 from effectlog._base.error_info import with_causes
-from effectlog._base.http_errors import attribute, status_of
 from effectlog._base.model import (
     EffectState,
     MarkKind,
@@ -24,8 +22,6 @@ logger = logging.getLogger("effectlog")
 
 _MOST_NAMED = 5
 """The maximum number of effects named in one warning."""
-_STORED_ERROR = re.compile(rb'"status":(429|5\d\d)')
-"""Selects the results that may be error responses, because decoding every result would slow each run."""
 
 
 def report_unused_work(attempt: Attempt, value: object) -> None:
@@ -38,7 +34,8 @@ def report_unused_work(attempt: Attempt, value: object) -> None:
     _report_caught_doubts(attempt)
     if attempt.errors.refusals is not None:
         _report_caught_refusals(attempt)
-    _report_swallowed_errors(attempt, value)
+    if attempt.task.key is not None and attempt.journal and _is_false(value):
+        _report_false(attempt, isinstance(value, tuple) and value[0])
     if attempt.marks.rows:
         if not is_reported:
             _report_unused_marks(attempt)
@@ -115,48 +112,28 @@ def _report_caught_refusals(attempt: Attempt) -> None:
             warn(f"{problem}. {cure}", attempt.task.function, **attempt.extra)
 
 
-def _report_swallowed_errors(attempt: Attempt, value: object) -> None:
-    """Warn if an effect has returned an error response, or a plain call passes on its last effect's False."""
-    task, journal, effects = attempt.task, attempt.journal, list(attempt.journal.values())
-    for effect in effects:
-        is_passed_on = effect is effects[-1] and (_is_false(value) or _error_status(value))
-        result = journal.unstored.get(effect.key)
-        if effect.result and (is_passed_on or _STORED_ERROR.search(effect.result)):
-            with contextlib.suppress(Exception):  # This process may be unable to read the result.
-                result = attempt.runtime.codec.decode(effect.result)
-        if result is None:
-            continue
-        if status := _error_status(result):
-            problem = (
-                f"got a response with status {status} from effect {effect.name}. Whatever an effect returns "
-                "is a success, so the request is never sent again. Raise an error inside the effect, as "
-                "response.raise_for_status() does"
-            )
-        elif is_passed_on and task.key is not None and _is_false(result):
-            problem = (
-                "returned False, as its effect did. That is a success, so every later call with its key gets "
-                "False and sends nothing. If False reports a failure, raise the error, and catch it outside "
-                "the task"
-            )
-        else:
-            continue
-        if attempt.runtime.is_first("swallowed error", task.name, effect.name):
-            warn(f"run {attempt.run_id} of task {task.name} {problem}", task.function, **attempt.extra)
+def _report_false(attempt: Attempt, false: bool | None) -> None:
+    """Warn if a plain call passes on its last effect's False, as when that function catches its errors."""
+    task, effect = attempt.task, list(attempt.journal.values())[-1]
+    last = attempt.journal.unstored.get(effect.key)
+    with contextlib.suppress(Exception):  # The effect may have no result that this process can read.
+        last = attempt.runtime.codec.decode(effect.result or b"")
+    if _is_false(last) and attempt.runtime.is_first("returned False", task.name):
+        warn(
+            f"run {attempt.run_id} of task {task.name} returned {false}, as its effect did. That is a "
+            f"success, so every later call with its key gets {false} and sends nothing. If {false} reports a "
+            "failure, raise the error, and catch it outside the task",
+            task.function,
+            **attempt.extra,
+        )
 
 
 def _is_false(value: Any) -> bool:
-    """Whether the value is False, alone or before a reason. ``isinstance`` would use a stand-in."""
-    if issubclass(type(value), tuple) and len(value) > 1:
-        return value[0] is False and issubclass(type(value[1]), str | Exception | None)
-    return value is False
-
-
-def _error_status(value: Any) -> int | None:
-    """Return the status of an HTTP response, if it is 429 or 5xx."""
-    if type(value).__name__.endswith(("Response", "HTTPError")) and attribute(value, "headers") is not None:
-        status = status_of(value) or 0
-        return status if status == 429 or status >= 500 else None  # noqa: PLR2004 - HTTP
-    return None
+    """Whether the value is False, ``(False, reason)`` or ``(None, error)``."""
+    if not issubclass(type(value), tuple) or not value[1:]:  # ``isinstance`` would use a stand-in.
+        return value is False
+    reasons = str | Exception | None if value[0] is False else Exception if value[0] is None else ()
+    return issubclass(type(value[1]), reasons)
 
 
 def _report_unused_marks(attempt: Attempt) -> None:

@@ -94,10 +94,12 @@ def test_a_returned_429_or_5xx_warns_once(
     assert [f"status {status}" in text for text in reported(recwarn)] == [True] * warns
 
 
-@pytest.mark.parametrize("value", [(False, "secret"), (False, OSError("secret")), (False, None, 3)])
+@pytest.mark.parametrize(
+    "value", [(False, "secret"), (False, OSError("secret")), (False, None, 3), (None, OSError())]
+)
 def test_false_with_a_reason_warns_once(recwarn: pytest.WarningsRecorder, value: Any) -> None:
     call_twice(lambda: value)
-    assert ["returned False" in text for text in reported(recwarn)] == [True]
+    assert [f"returned {value[0]}" in text for text in reported(recwarn)] == [True]
 
 
 @dataclass
@@ -107,7 +109,16 @@ class SurveyResponse:
 
 @pytest.mark.parametrize(
     "value",
-    [(False, SurveyResponse(1)), (False, True), ("cus_1", False), (0, ""), (), 503, SurveyResponse(503)],
+    [
+        (False, SurveyResponse(1)),
+        (False, True),
+        ("cus_1", False),
+        (0, ""),
+        (None, "id"),
+        (),
+        503,
+        SurveyResponse(503),
+    ],
 )
 def test_a_result_that_only_resembles_a_failure_is_quiet(
     recwarn: pytest.WarningsRecorder, value: Any

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import io
 import logging
 import sqlite3
 import threading
@@ -12,6 +13,7 @@ from contextlib import closing
 from typing import Any
 
 import pytest
+import wrapt
 from support.cards import Declined, charging, declines, lending, times_out
 from support.on_each_store import log, reached, store
 from support.providers import current, providers, send_async, task
@@ -42,7 +44,7 @@ class Shop:
         self.account, self.lock, self.keys = account, threading.Lock(), []
 
     @durable_task(key="{self.account}:{order}", retry="caller", ignore=["self", "card"])
-    @effect(key="charge", in_doubt="hold", final=Declined, ignore=["api_key"])
+    @effect(key="charge", in_doubt="hold", final=Declined, ignore=["self", "api_key"])
     def pay(self, order: int, card: str, api_key: str = "default", cents: int = 5) -> int:
         self.keys.append(api_key)
         if card.endswith("expired"):
@@ -126,10 +128,37 @@ async def test_code_without_ignore_does_not_execute_the_run_with_a_default(log, 
     assert not providers.applied
 
 
-async def test_an_error_that_quotes_a_secret_warns(log) -> None:
+async def test_a_repeat_may_spell_out_a_default(log, providers) -> None:
+    @lending
+    async def pay(card: str, currency: str = "eur") -> str:
+        return await send_async(card)
+
+    declines("A")
+    with pytest.raises(Declined):
+        await pay("A")
+    assert await pay("B", "eur") == "B"
+
+
+async def test_a_second_attempt_gets_no_used_up_file(log, providers) -> None:
+    @lending
+    async def upload(card: io.StringIO) -> None:
+        text = card.read()
+        providers.interrupt()
+        await send_async(text)
+
+    with pytest.raises(TypeError, match="Call again with a fresh one"):
+        await upload(io.StringIO("text"))
+    await upload(io.StringIO("text"))
+    assert providers.applied == ["text"]
+
+
+@pytest.mark.parametrize("in_text", [False, True])
+async def test_an_error_that_quotes_a_secret_warns(log, in_text) -> None:
     @effect(key="post", ignore="token", not_applied=OSError)
     async def post(token: str) -> None:
-        raise OSError(f"no route to /bot{token}/send")
+        error = OSError(f"no route to /bot{token * in_text}/send")
+        error.params = {} if in_text else {"key": token}
+        raise error
 
     with pytest.warns(EffectLogWarning, match="quotes its ignored argument 'token'"), pytest.raises(OSError):
         await lending(post, "token")("123456:secret")
@@ -201,7 +230,7 @@ def test_a_session_is_refused_and_an_object_that_has_one_warns_once(tmp_path, re
                 lend(refused)
         session.add(attached := Order())
         service = Shop()
-        assert lend(service) == lend(Order()) == lend(engine) == []
+        assert lend(service) == lend(Order()) == lend(engine) == lend(wrapt.ObjectProxy(1)) == []
         service.session = session
         assert lend(service) == lend(attached) == lend({"db": session}) == [__file__]
 
@@ -285,6 +314,19 @@ async def test_no_worker_claims_the_run(log, providers) -> None:
         await (await log.enqueue(later)).result()
     (record,) = await log.list_runs(task=pay)
     assert (record.state, len(record.attempts)) == ("pending", 1)
+
+
+async def test_a_calling_task_without_ignore_brings_the_next_card(log, providers) -> None:
+    pay, cards = lending(charging()), iter("AB")
+
+    async def bill() -> str:
+        return await pay(next(cards))
+
+    declines("A")
+    with pytest.raises(Declined) as declined:
+        await (bills := task(bill, "caller", key="bill"))()
+    assert "another key" not in str(declined.value.__notes__)
+    assert await bills() == "B"
 
 
 async def test_a_call_notices_an_expired_question(log, providers) -> None:

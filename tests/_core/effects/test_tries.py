@@ -287,6 +287,45 @@ async def test_a_refused_step_is_not_repeated_after_another_has_paid(log, provid
     assert providers.applied == ["A"]
 
 
+@pytest.mark.filterwarnings("ignore::effectlog.EffectLogWarning")
+@pytest.mark.parametrize("applied", [False, True])
+async def test_a_refused_step_is_not_repeated_past_an_older_doubt(log, providers, applied) -> None:
+    def step(name: str) -> None:
+        with suppress(TimeoutError):
+            send(name)
+
+    times_out("A")
+    providers.down("B")
+    await fails(log, pay := takes_steps(step), "AB", ConnectionRefusedError)
+    if applied:
+        await log.resolve((await record_of(log, pay)).id, "send:A", Applied("A"), by="Ada")
+    await fails(log, pay, "B", EffectConflict)
+
+
+async def test_an_inner_runs_not_applied_is_no_proof_either(log, providers) -> None:
+    by_card = lending(charging(destination=DEDUPLICATES, own_key=True))
+
+    @lending
+    async def pay(card: str) -> str:
+        return await (by_card(card) if card else send_async("wallet"))
+
+    times_out("A")
+    await fails(log, pay, "A", RunFailed)
+    run_id = (await record_of(log, by_card)).id
+    await log.resolve(run_id, "charge", NotApplied(), by="Ada")
+    await fails(log, pay, "", EffectConflict)
+    await log.resolve(run_id, "charge", NotApplied(new_operation=True), by="Ada")
+    assert await pay("") == "wallet"
+
+
+async def test_an_alert_may_have_another_text_in_each_call(log, providers) -> None:
+    tell = effect(key="tell", after_doubt=True)(lambda text: providers.request(text))  # noqa: PLW0108
+    pay = takes_steps(tell)
+    for names in ("A!", "B!", "B!"):
+        await fails(log, pay, names, LookupError)
+    assert providers.applied == ["A", "B"]
+
+
 async def test_a_call_that_misses_a_paid_fallback_keeps_the_refusal(log, providers) -> None:
     def pay(cards: str) -> None:
         fail_over(*cards)
