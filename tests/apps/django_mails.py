@@ -36,7 +36,17 @@ from django.test import Client, override_settings
 from django.urls import path
 from django.utils.log import AdminEmailHandler
 
-from effectlog import Applied, EffectLog, Retry, RunFailed, RunHeld, current_attempt, durable_task, effect
+from effectlog import (
+    Applied,
+    EffectConflict,
+    EffectLog,
+    Retry,
+    RunFailed,
+    RunHeld,
+    current_attempt,
+    durable_task,
+    effect,
+)
 from effectlog.ui import asgi
 from effectlog.ui.embedded import answer
 
@@ -154,6 +164,18 @@ def test_a_mail_finds_its_record(log, server, recwarn, attempts, sent, guesses):
     assert (server.sent, warned(recwarn), warned(recwarn, "used again")) == (sent.split(), guesses, 0)
     assert server.tries.count("big") <= 1
     assert server.greeted == len(server.tries)  # A replay doesn't connect.
+
+
+def test_an_ignored_timestamp_in_the_subject_sends_no_second_mail(log, server):
+    @durable_task(key="event", retry="caller", ignore="at")
+    def deliver(at):
+        send_mail(f"Paid at {at}", "paid", "shop@example.com", ANN)
+        raise LookupError
+
+    for at, error in ("10:00", LookupError), ("10:05", EffectConflict):
+        with pytest.raises(error):
+            deliver(at)
+    assert server.sent == ["paid"]
 
 
 @pytest.mark.parametrize("raises", [False, True])
