@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import uuid
 from datetime import timedelta
 from typing import Any
@@ -109,3 +111,37 @@ def variant_of(function: Any, name: str, options: dict[str, Any]) -> Any:
     """Declare the task as another deploy would, without registering it."""
     spec = _checked_spec(function, name=name, key="{order}", retry="caller", **options)
     return Task(function, spec, Definition(function))
+
+
+KILLED = """
+import os, sys
+from effectlog import EffectLog, durable_task, effect
+
+@durable_task(key="order", name="killed.pay", retry="caller", ignore="card")
+@effect(key="charge")
+def pay(card):
+    print(card, flush=True)
+    if sys.argv[3:]:
+        os._exit(1)
+
+with EffectLog(sys.argv[1]):
+    pay(sys.argv[2])
+"""
+
+
+@pytest.mark.slow
+async def test_after_a_kill_only_a_call_with_the_same_card_resumes(log, store, desk, terminal, tmp_path):
+    def call(*arguments: str) -> Any:
+        command = [sys.executable, str(tmp_path / "killed.py"), store, *arguments]
+        return subprocess.run(command, capture_output=True, text=True, check=False, cwd=tmp_path)
+
+    (tmp_path / "killed.py").write_text(KILLED)
+    assert call("A", "dies").stdout == "A\n"
+    (run,) = await log.list_runs(task="killed.pay")
+    while not await log.run_service.engine.read(log.run_service.lapsed()):
+        await asyncio.sleep(0.05)
+    page = await desk().get(f"/runs/{run.id}")
+    assert_advises_a_call(page.text, terminal("show", run.id), terminal("doctor"))
+    other, same = call("B"), call("A")
+    assert (other.stdout, "EffectConflict" in other.stderr) == ("", True)
+    assert (same.stdout, same.returncode) == ("A\n", 0)

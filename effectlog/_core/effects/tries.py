@@ -47,7 +47,7 @@ def _choose(attempt: Attempt, call: EffectCall) -> EffectCall:
         return call
     if effect.state is EffectState.FAILED or call.spec.after_doubt:
         return replace(call, key=unused)
-    other = f"another {', '.join(names)}"
+    other = f"another {', '.join(map(repr, names))}"
     # A later decline may be about the value that this effect has passed on, such as an attached card.
     declined = any(one.final and one.started_at > effect.started_at for one in attempt.run.effects)
     if effect.unsettled or declined or not attempt.task.ignore.issuperset(names):

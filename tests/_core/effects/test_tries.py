@@ -82,14 +82,14 @@ async def test_a_doubt_admits_only_its_own_card_whatever_the_body_catches(log, p
 
     times_out("A")
     await fails(log, pay, "A", TimeoutError)
-    with pytest.raises(EffectConflict, match=r"with another card.*effectlog resolve") as caught:
+    with pytest.raises(EffectConflict, match=r"with another 'card'.*effectlog resolve") as caught:
         await pay("B")
     assert (caught.value.effect_key, caught.value.parameters) == ("charge", ["card"])
     assert await pay("A") == "A"
     assert providers.requests == {"A": 2}
 
 
-@pytest.mark.filterwarnings("ignore:.*was completed with another card")
+@pytest.mark.filterwarnings("ignore:.*was completed with another 'card'")
 @pytest.mark.parametrize(("answer", "paid"), [(Applied("A"), "A"), (NotApplied(), "B")])
 async def test_a_person_decides_whether_the_next_card_pays(log, providers, answer, paid) -> None:
     pay = lending(charging(in_doubt="hold"))
@@ -177,6 +177,27 @@ async def test_each_try_needs_its_own_approval(log, providers) -> None:
     assert providers.applied == ["B"]
 
 
+async def test_an_approval_of_another_card_leads_to_a_new_question_and_no_fallback(log, providers) -> None:
+    charge = charging(approval="Charge {card}?")
+
+    @lending
+    async def pay(card: str) -> str:
+        try:
+            return await charge(card)
+        except Exception:
+            return await send_async("invoice")
+
+    async def approve(card: str) -> None:
+        with pytest.raises(RunHeld) as held:
+            await pay(card)
+        await log.approve(held.value.run_id, "charge", by="Ada")
+
+    await approve("A")
+    await fails(log, pay, "B", EffectConflict)
+    await approve("B")
+    assert (await pay("B"), providers.applied) == ("B", ["B"])
+
+
 async def test_a_worker_undoes_only_the_try_that_has_paid(log, providers) -> None:
     @effect(key="refund")
     async def refund(result: str) -> None:
@@ -216,7 +237,7 @@ async def test_a_paid_order_is_finished_with_another_token_and_a_warning(log, pr
     pay = charges_and_mails()
     providers.down("mail")
     await fails(log, pay, "A", ConnectionRefusedError)
-    with pytest.warns(EffectLogWarning, match="completed with another card") as caught:
+    with pytest.warns(EffectLogWarning, match="completed with another 'card'") as caught:
         assert await pay("B") == "A"
     assert (providers.applied, caught[0].filename) == (["A", "mail"], __file__)
 
