@@ -190,7 +190,8 @@ async def test_an_approval_of_another_card_leads_to_a_new_question_and_no_fallba
     async def approve(card: str) -> None:
         with pytest.raises(RunHeld) as held:
             await pay(card)
-        await log.approve(held.value.run_id, "charge", by="Ada")
+        (question,) = await log.list_questions()
+        await log.approve(held.value.run_id, "charge", by="Ada", question=question.id)
 
     await approve("A")
     await fails(log, pay, "B", EffectConflict)
