@@ -18,14 +18,16 @@ from typing import NamedTuple
 from system.programs.drawing import draw
 from system.programs.driver import PATIENCE, Driver
 from system.programs.history import Event
+from system.programs.lent_drawing import draw_lending
 from system.programs.operating import Mode
 from system.programs.oracle import FAULTS, Verdict, judge
 from system.programs.printing import as_python
-from system.programs.sabotage import SABOTAGES
-from system.programs.shapes import SHAPES
+from system.programs.sabotage import LENT_SABOTAGES, SABOTAGES
+from system.programs.shapes import LENT_SHAPES, SHAPES
 from system.programs.shrinking import smaller_programs
 from system.programs.tree import Program
 
+KNOWN = SHAPES | LENT_SHAPES
 LISTED_SEEDS = 14
 SHOWN_EVENTS = 120
 
@@ -39,7 +41,8 @@ class Trial(NamedTuple):
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m system.programs", description=__doc__)
     add = parser.add_argument
-    add("programs", nargs="+", help=f"a seed, a range such as 0:2000, or one of {', '.join(SHAPES)}")
+    add("programs", nargs="+", help=f"a seed, a range such as 0:2000, or one of {', '.join(KNOWN)}")
+    add("--lent", action="store_true", help="draw tasks with ignore=, and call them with changing values")
     add("--mode", type=Mode, choices=list(Mode), default=Mode.WARN)
     add("--store", choices=["sqlite", "postgres"], default="sqlite")
     add("--jobs", type=int, default=6, help="programs at a time; they often wait")
@@ -47,18 +50,18 @@ def parse() -> argparse.Namespace:
     add("--shrink", action="store_true", help="like --show, for the smallest program with the same verdict")
     add("--until", type=Verdict, choices=list(Verdict), help="stop at the first program with this verdict")
     add("--patience", type=int, default=PATIENCE, help="seconds that a program may make no progress")
-    add("--sabotage", choices=list(SABOTAGES))
+    add("--sabotage", choices=[*SABOTAGES, *LENT_SABOTAGES])
     add("--report", type=Path, help="write each program's verdict, source and history to this JSON file")
     return parser.parse_args()
 
 
-def named_programs(words: list[str]) -> Iterator[tuple[str, Program]]:
+def named_programs(words: list[str], *, lent: bool) -> Iterator[tuple[str, Program]]:
     for word in words:
-        if word in SHAPES:
-            yield word, SHAPES[word]
+        if word in KNOWN:
+            yield word, KNOWN[word]
         else:
             seeds = range(*map(int, word.split(":"))) if ":" in word else [int(word)]
-            yield from ((str(seed), draw(seed)) for seed in seeds)
+            yield from ((str(seed), draw_lending(seed) if lent else draw(seed)) for seed in seeds)
 
 
 def has_room_in_memory() -> bool:
@@ -97,7 +100,8 @@ def shrunk(pool: Executor, driver: Driver, trial: Trial) -> Trial:
 
 
 def describe(name: str, trial: Trial, mode: Mode) -> str:
-    title = f"# {name} --mode {mode}: {trial.verdict}, executed by {trial.program.executed_by}"
+    family = " --lent" if trial.program.calls else ""
+    title = f"# {name}{family} --mode {mode}: {trial.verdict}, executed by {trial.program.executed_by}"
     *events, end = map(str, trial.events)
     if len(events) > SHOWN_EVENTS:
         events[SHOWN_EVENTS:] = ["..."]
@@ -113,7 +117,7 @@ def print_counts(trials: dict[str, Trial]) -> None:
 
 def main() -> int:
     options = parse()
-    programs = dict(named_programs(options.programs))
+    programs = dict(named_programs(options.programs, lent=options.lent))
     trials = {}
     if has_room_in_memory():
         os.environ.setdefault("TMPDIR", "/dev/shm")  # Waiting for a disk would take most of the time.

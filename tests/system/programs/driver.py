@@ -21,7 +21,8 @@ from types import ModuleType
 
 from system.programs.helpers import SETTLE
 from system.programs.history import Event, History, Kind
-from system.programs.operating import Mode, Operator
+from system.programs.lent_values import secrets_of
+from system.programs.operating import LendingOperator, Mode, Operator
 from system.programs.printing import as_python
 from system.programs.sabotage import sabotage
 from system.programs.tree import Answer, Enqueue, Program, Send, Task, Try
@@ -32,7 +33,7 @@ from effectlog._core.effects import doubt_policy
 
 PATIENCE = 60
 """Seconds without progress, after which a program never finishes. A lease expires sooner."""
-MOST_EVENTS = 1000
+MOST_EVENTS, MOST_LENT_EVENTS = 1000, 4000
 """A program with more goes round in circles."""
 ENDS = (Kind.RETURNED, Kind.FAILED)
 TEMPLATE = "template.db"
@@ -80,6 +81,9 @@ class Driver:
                 self.supervise(program, history, store, processes=1)
             except Stuck as reason:
                 return [*history.read(), Event(Kind.STUCK, "main", str(reason))]
+            if program.calls:
+                stored = postgres_content(store) if self.postgres else sqlite_content(Path(store))
+                record_leaks(program, history, "the store", stored)
             events = history.read()
             ends = [event for event in events if event.kind in ENDS]
             return [event for event in events if event.kind not in ENDS] + ends[-1:]
@@ -110,11 +114,11 @@ class Driver:
                         running.update([self.fork(program, history, store)])
                     elif status:
                         raise Stuck(f"its process exited with status {status}")
-                before, seen = seen, history.progress()
+                before, seen = seen, history.progress() + len(history.read(Kind.LENT))
                 idle_seconds = idle_seconds + 1 if seen == before else 0
                 if idle_seconds > self.patience:
                     raise Stuck("it makes no progress")
-                if len(history.read()) > MOST_EVENTS:
+                if len(history.read()) > (MOST_LENT_EVENTS if program.calls else MOST_EVENTS):
                     raise Stuck("it goes round in circles")
         finally:
             for pipe, pid in running.items():
@@ -128,7 +132,7 @@ class Driver:
             os.close(childs_end)
             return pipe, pid
         try:
-            record_warnings(history, self.mode)
+            record_warnings(program, history, self.mode)
             if self.sabotage:
                 sabotage(self.sabotage)
             self.operate(program, history, store, "program")
@@ -141,7 +145,8 @@ class Driver:
     def operate(self, program: Program, history: History, store: str, module_name: str) -> None:
         module = load(history.path.with_name("program.py"), module_name, World(program, history))
         with EffectLog(store, check_store=False) as log:  # The template was checked.
-            history.add(*Operator(program, module, log, self.mode).see_through())
+            operator = LendingOperator if program.calls else Operator
+            history.add(*operator(program, module, log, self.mode).see_through())
 
 
 def reap(pipe: int, pid: int) -> int:
@@ -158,11 +163,31 @@ def load(path: Path, name: str, world: World) -> ModuleType:
     return module
 
 
-def record_warnings(history: History, mode: Mode) -> None:
+def sqlite_content(path: Path) -> bytes:
+    """The files also keep some of what was overwritten."""
+    return b"".join(file.read_bytes() for file in path.parent.glob(f"{path.name}*") if file.is_file())
+
+
+def postgres_content(url: str) -> bytes:
+    import psycopg
+
+    with psycopg.connect(url) as connection:
+        tables = connection.execute("SELECT relid::regclass::text FROM pg_stat_user_tables").fetchall()
+        return repr([connection.execute(f"TABLE {table}").fetchall() for (table,) in tables]).encode()
+
+
+def record_leaks(program: Program, history: History, place: str, content: bytes) -> None:
+    for secret in secrets_of(program):
+        if secret.encode() in content:
+            history.add(Kind.LEAKED, secret, place)
+
+
+def record_warnings(program: Program, history: History, mode: Mode) -> None:
     def record(message: object, *_: object) -> None:
         # Under "hold", only a person's approval announces another way.
         is_alarm = mode is Mode.WARN and "takes another way" in str(message)
         history.add(Kind.WARNED if is_alarm else Kind.NOTE, "warning", str(message).partition("\n")[0][:240])
+        record_leaks(program, history, "a warning", str(message).encode())
 
     class Recorder(logging.Handler):
         def emit(self, line: logging.LogRecord) -> None:

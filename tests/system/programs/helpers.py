@@ -6,6 +6,7 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
+from system.programs.lent_values import arguments_of
 from system.programs.world import Declined, OwnError, World
 
 from effectlog import Applied, Destination, NotApplied, current_attempt, operation_id
@@ -14,6 +15,9 @@ __all__ = [
     "BANK",
     "Declined",
     "OwnError",
+    "arguments_of",
+    "each_card",
+    "each_card_async",
     "gathered",
     "in_task_group",
     "in_threads",
@@ -28,13 +32,13 @@ SETTLE = 0.01
 BANK = Destination("bank", on_repeat="ignores", settle=SETTLE)
 
 
-def truth_about(world: World, operation: str) -> Applied | NotApplied:
+def truth_about(world: World, operation: str, *, new_operation: bool = False) -> Applied | NotApplied:
     found = world.search(operation)
-    return Applied(found) if found else NotApplied()
+    return Applied(found) if found else NotApplied(new_operation=new_operation)
 
 
 def look_up(world: World):
-    return lambda name=None: truth_about(world, operation_id())
+    return lambda name=None, card=None, password=None: truth_about(world, operation_id())
 
 
 def try_twice(send):
@@ -47,6 +51,20 @@ async def try_twice_async(send):
     with suppress(ConnectionRefusedError):
         return await send()
     return await send()
+
+
+def each_card(cards, pay, catches):
+    for card in cards[:-1]:
+        with suppress(catches):
+            return pay(card)
+    return pay(cards[-1])
+
+
+async def each_card_async(cards, pay, catches):
+    for card in cards[:-1]:
+        with suppress(catches):
+            return await pay(card)
+    return await pay(cards[-1])
 
 
 async def gathered(left, right):

@@ -16,6 +16,15 @@ class Kind(StrEnum):
     ATTEMPT = "attempt"
     ANSWER = "answer"
     APPLIED = "APPLIED"
+    LENT = "lent"
+    LENT_AGAIN = "lent again"
+    GRANTED = "granted"
+    """A person has given an operation its own approval."""
+    CARD = "card"
+    """Precedes a payment's answer. The detail is its card and its operation id."""
+    DECLINED = "declined"
+    """A call has raised this card's decline. The detail is the call's own cards."""
+    LEAKED = "LEAKED"
     EXPIRED = "expired"
     DENIED = "denied"
     """A person has refused an operation's own approval."""
@@ -55,7 +64,9 @@ class History:
 
     def progress(self) -> int:
         """Count the faults met and the operations applied. A run that goes round in circles adds neither."""
-        faults = [event for event in self.read(Kind.ANSWER) if event.detail != Answer.OK]
+        faults = [
+            event for event in self.read(Kind.ANSWER) if event.detail not in (Answer.OK, Answer.BAD_CARD)
+        ]
         return len(faults) + len({event.name for event in self.read(Kind.APPLIED)})
 
     @contextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import re
 import time
 from concurrent import futures
@@ -12,12 +13,14 @@ from types import ModuleType
 
 from system.programs.helpers import truth_about
 from system.programs.history import Event, Kind
+from system.programs.lent_values import CARDS, arguments_of, later_calls
 from system.programs.tree import Enqueue, Program, Signal, Task, find
-from system.programs.world import World
+from system.programs.world import Declined, World
 
 from effectlog import (
     ActionRefused,
     EffectLog,
+    EffectRecord,
     NotInDoubt,
     QuestionRecord,
     RunFailed,
@@ -54,13 +57,14 @@ class Operator:
         self.mode = mode
         self.calls = program.executed_by != "a worker"
         roots = find(program, Enqueue) if self.calls else [program]
-        self.workers_tasks = [task.name for root in roots for task in find(root, Task)]
+        self.workers_tasks = [task.name for root in roots for task in find(root, Task) if not task.ignores]
         self.unsent_signals = {
             signal: task.name
             for task in find(program, Task)
             for signal in find(task, Signal, in_inner_tasks=False)
         }
         self.progress_at_failures: list[int] = []
+        self.fruitless_retries = FRUITLESS_RETRIES
 
     def see_through(self) -> Event:
         with ExitStack() as stack:
@@ -81,10 +85,13 @@ class Operator:
 
     def call(self) -> None:
         with suppress(RunFailed, RunHeld):
-            if self.program.is_async:
-                asyncio.run(self.module.main())
-            else:
-                self.module.main()
+            self.call_main()
+
+    def call_main(self, **arguments: object) -> None:
+        if self.program.is_async:
+            asyncio.run(self.module.main(**arguments))
+        else:
+            self.module.main(**arguments)
 
     def attend_during(self, call: futures.Future) -> None:
         """A call returns when it needs a decision, but it waits for a signal."""
@@ -96,15 +103,15 @@ class Operator:
     def attend_until_quiet(self) -> RunSummary:
         """Return the main run once the worker, if there is one, has nothing left to do."""
         while True:
-            runs = {task_of(run): run for run in self.log.list_runs(values=False)}
-            for run in runs.values():
+            runs = self.log.list_runs(values=False)
+            for run in runs:
                 self.send_signals(run)
                 if run.state is RunState.HELD:
                     with suppress(ActionRefused, NotInDoubt):  # The second caller's operator was faster.
                         self.decide(run)
-            unfinished = {name.removeprefix("undo:") for name, run in runs.items() if not run.state.ended}
+            unfinished = {task_of(run).removeprefix("undo:") for run in runs if not run.state.ended}
             if unfinished.isdisjoint(self.workers_tasks):
-                return runs["main"]
+                return next(run for run in runs if task_of(run) == "main")
             time.sleep(POLL)
 
     def send_signals(self, run: RunSummary) -> None:
@@ -124,27 +131,31 @@ class Operator:
             self.answer(question, task_of(run))
         for effect in record.effects:
             if effect.in_doubt and not questions:
-                truth = truth_about(self.world, effect.operation_id)
-                self.history.add(Kind.NOTE, effect.key, f"resolved as {type(truth).__name__}")
-                self.log.resolve(run.id, effect.key, truth, by="operator", if_requests=effect.requests)
+                self.resolve(run, effect)
+
+    def resolve(self, run: RunSummary, effect: EffectRecord) -> None:
+        truth = truth_about(self.world, effect.operation_id, new_operation=self.program.renews_operations)
+        self.history.add(Kind.NOTE, effect.key, f"resolved as {type(truth).__name__}")
+        self.log.resolve(run.id, effect.key, truth, by="operator", if_requests=effect.requests)
 
     def answer(self, question: QuestionRecord, task: str) -> None:
         """The history comes first, because the run resumes at once."""
-        name = question.effect_key.split()[-1]  # The key of a run's step ends with its run key.
+        key = re.sub(r" \(try \d+\)|:(good|bad)\S+", "", question.effect_key)
+        name = key.split()[-1]  # The key of a run's step ends with its run key.
         if question.missed:
             approves = self.mode is Mode.APPROVE
             self.history.add(Kind.NOTE, name, f"question: missed {question.missed}")
             self.history.add(Kind.APPROVED if approves else Kind.REJECTED, name, task)
         else:
             approves = self.world.nodes[name].approval != "reject"
-            self.history.add(Kind.NOTE if approves else Kind.DENIED, name, "its own approval")
+            self.history.add(Kind.GRANTED if approves else Kind.DENIED, name, "its own approval")
         answer = self.log.approve if approves else self.log.reject
         answer(question.run_id, question.effect_key, by="operator", question=question.id)
 
     def retry(self, main: RunSummary) -> bool:
         """Prepare another round for the failed run. Return False to give up."""
         progress = self.history.progress()
-        if self.progress_at_failures.count(progress) == FRUITLESS_RETRIES:
+        if self.progress_at_failures.count(progress) == self.fruitless_retries:
             return False
         self.progress_at_failures.append(progress)
         self.history.add(Kind.NOTE, "main", f"failed with {main.error.type}")
@@ -152,3 +163,40 @@ class Operator:
             with suppress(ActionRefused):  # It is undone, or the second caller has restarted it.
                 self.log.get_run(main.id).retry()
         return True
+
+
+class LendingOperator(Operator):
+    """Calls with changing values, and gives up only when each has failed with no doubt left."""
+
+    def __init__(self, program: Program, module: ModuleType, log: EffectLog, mode: Mode) -> None:
+        super().__init__(program, module, log, mode)
+        self.one_round = len(program.calls) + len(later_calls(program))
+        self.fruitless_retries = FRUITLESS_RETRIES * self.one_round
+
+    def call(self) -> None:
+        if not self.program.main.ignores:
+            super().call()
+            return
+        call = self.world.next_call()
+        values = arguments_of(call)
+        try:
+            self.call_main(**{name: values[name] for name in inspect.signature(self.module.main).parameters})
+        except Declined as error:
+            for card in re.findall(f"declined ({'|'.join(CARDS)})", str(error))[:1]:
+                self.history.add(Kind.DECLINED, card, call.cards)
+        except (RunFailed, RunHeld) as error:
+            self.history.add(Kind.NOTE, "main", f"raised {type(error).__name__}")
+        if call.hasty:
+            self.call()
+
+    def retry(self, main: RunSummary) -> bool:
+        if self.progress_at_failures.count(self.history.progress()) >= self.one_round:
+            self.resolve_failed_runs()
+        return super().retry(main)
+
+    def resolve_failed_runs(self) -> None:
+        for run in self.log.list_runs(state=RunState.FAILED, values=False):
+            for effect in self.log.get_run(run.id).record().effects:
+                if effect.in_doubt:
+                    with suppress(ActionRefused, NotInDoubt):  # The second caller was faster.
+                        self.resolve(run, effect)

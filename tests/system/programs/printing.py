@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from system.programs.tree import (
     Block,
+    Choice,
+    EachCard,
     Enqueue,
     Finally,
     Gather,
@@ -15,6 +17,7 @@ from system.programs.tree import (
     Send,
     Signal,
     Steps,
+    Swap,
     Task,
     Timeout,
     Try,
@@ -48,6 +51,7 @@ AFTER_LOOP = {
     "raise own": "raise OwnError('some failed')",
 }
 GATHERS = {"gather": "gathered", "task group": "in_task_group", "threads": "in_threads"}
+LENT = "cards, card, flag, password"
 
 
 def as_python(program: Program, *, holds: bool) -> str:
@@ -59,7 +63,21 @@ def indented(lines: list[str]) -> list[str]:
 
 
 def is_stacked(task: Task) -> bool:
-    return task.how == "stacked" and [type(node) for node in task.body] == [Send]
+    is_one_send = [type(node) for node in task.body] == [Send]
+    return task.how == "stacked" and is_one_send and task.ignores == bool(task.body[0].card)
+
+
+def parameters_of(node: Send | Steps | Task) -> str:
+    match node:
+        case Send(card=str()):
+            return "card, password"
+        case Task(ignores=True):
+            return parameters_of(node.body[0]) if is_stacked(node) else LENT
+    return ""
+
+
+def key_option(name: str, *, with_card: bool) -> str:
+    return f"key='{name}:{{card}}'" if with_card else f"key={name!r}"
 
 
 def options_of(send: Send) -> str:
@@ -72,6 +90,8 @@ def options_of(send: Send) -> str:
         options.append(f"undo={send.undo.name}")
     if send.alert:
         options.append("after_doubt=True")
+    if send.card:
+        options.append("ignore=['password']")
     return ", ".join(options)
 
 
@@ -98,7 +118,7 @@ class Printer:
 
     def operation(self, send: Send) -> list[str]:
         # An undo gets its arguments from the effect that it reverses, so it can't share a function.
-        if not self.program.shares_functions or send.name.startswith("undo_"):
+        if not self.program.shares_functions or send.card or send.name.startswith("undo_"):
             return self.effect(send, send.name)
         options, lines = options_of(send), []
         if options not in self.shared:
@@ -111,37 +131,45 @@ class Printer:
         return [*lines, f"{send.name} = lambda: {self.shared[options]}({send.name!r})"]
 
     def effect(self, send: Send, function: str) -> list[str]:
-        decorator = f"@effect(key={send.name!r}, {options_of(send)})"
-        return [decorator, f"{self.define} {function}():", self.request(repr(send.name))]
+        return [
+            f"@effect({key_option(send.name, with_card=send.card == 'in key')}, {options_of(send)})",
+            f"{self.define} {function}({parameters_of(send)}):",
+            self.request(repr(send.name), ", card" if send.card else ""),
+        ]
 
-    def request(self, name: str) -> str:
-        return f"    return {self.wait}world.request{self.suffix}({name}, operation_id())"
+    def request(self, name: str, more: str = "") -> str:
+        return f"    return {self.wait}world.request{self.suffix}({name}, operation_id(){more})"
 
     def signal(self, signal: Signal) -> list[str]:
         return [f"@signal(key={signal.name!r})", f"{self.define} {signal.name}() -> str: ..."]
 
     def task(self, task: Task) -> list[str]:
-        options = [] if task.how == "once" else [f"key={task.name!r}"]
+        options = [] if task.how == "once" else [key_option(task.name, with_card=task.card_in_key)]
         # The operator retries only the main run, so the others must outlast their faults.
         options.append(ON_ERROR[task.on_error].format(attempts=3 if task is self.program.main else 8))
         if self.holds:
             options.append("on_divergence='hold'")
+        if task.ignores:  # A stacked task also ignores what its effect does.
+            options.append(f"ignore={['card'] if is_stacked(task) else LENT.split(', ')}")
         if is_stacked(task):
             function = self.effect(task.body[0], task.name)
         else:
-            function = self.function(task.name, [f"world.begin({task.name!r})", *self.block(task.body)])
+            opening = [f"world.begin({task.name!r})"]
+            if task is self.program.main and self.program.calls and not task.ignores:
+                opening.append(f"{LENT} = arguments_of(world.next_call()).values()")
+            function = self.function(task.name, opening + self.block(task.body), parameters_of(task))
         return [f"@durable_task({', '.join(options)})", *function]
 
-    def function(self, name: str, body: list[str]) -> list[str]:
-        return [f"{self.define} {name}():", *indented(["done = []", *body, "return done"])]
+    def function(self, name: str, body: list[str], parameters: str = "") -> list[str]:
+        return [f"{self.define} {name}({parameters}):", *indented(["done = []", *body, "return done"])]
 
     def call(self, node: Send | Steps | Task) -> str:
         match node:
-            case Send(retry="loop"):
+            case Send(retry="loop", card=None):
                 return f"try_twice{self.suffix}({node.name})"
             case Task(how="once"):
                 return f"{node.name}.once({node.name!r})"
-        return f"{node.name}()"
+        return f"{node.name}({parameters_of(node)})"
 
     def block(self, block: Block) -> list[str]:
         return [line for node in block for line in self.statement(node)]
@@ -179,6 +207,17 @@ class Printer:
                 return self.loop(node)
             case Race():
                 return self.race(node)
+        return self.lent_statement(node)
+
+    def lent_statement(self, node: Node) -> list[str]:
+        match node:
+            case Choice(if_set, otherwise):
+                return self.clause("if flag:", if_set) + self.clause("else:", otherwise)
+            case Swap():
+                return self.lent_statement(node.as_choice())
+            case EachCard(payment, catches):
+                pay = f"lambda card: {self.call(payment)}"
+                return [f"done += {self.wait}each_card{self.suffix}(cards, {pay}, {catches})"]
         raise NotImplementedError(node)
 
     def loop(self, loop: Loop) -> list[str]:

@@ -14,19 +14,30 @@ async def send_again(call, effect) -> list[str]:
 
 
 SABOTAGES = {
-    "no-divergence-check": ("divergence", "missed_steps", lambda *_, **__: []),
-    "refused-resend-is-not-sent": ("after_error", "follows_lost_answer", lambda _: False),
-    "runs-are-no-steps": ("earlier_steps.EarlierSteps", "_runs", lambda *_: ()),
-    "runs-need-no-approval": ("divergence", "ask_about_step", lambda *_: None),
-    "no-replay-of-refusals": ("fail_over", "recorded_refusals", lambda _: {}),
-    "no-replay-of-results": ("call.Call", "replay", send_again),
-    "every-doubt-is-resent": ("doubt_policy", "decide", lambda *_, **__: doubt_policy.Resend()),
+    "no-divergence-check": ("effects.divergence", "missed_steps", lambda *_, **__: []),
+    "refused-resend-is-not-sent": ("effects.after_error", "follows_lost_answer", lambda _: False),
+    "runs-are-no-steps": ("effects.earlier_steps.EarlierSteps", "_runs", lambda *_: ()),
+    "runs-need-no-approval": ("effects.divergence", "ask_about_step", lambda *_: None),
+    "no-replay-of-refusals": ("effects.fail_over", "recorded_refusals", lambda _: {}),
+    "no-replay-of-results": ("effects.call.Call", "replay", send_again),
+    "every-doubt-is-resent": ("effects.doubt_policy", "decide", lambda *_, **__: doubt_policy.Resend()),
 }
-"""A module or class in ``_core/effects``, one of its functions, and what replaces that."""
+"""A module or class in ``_core``, one of its functions, and what replaces that."""
+LENT_SABOTAGES = {
+    "other-values-only-warn": ("effects.divergence", "_to_approve", lambda *_: None),
+    "doubts-are-failures": (
+        "effects.earlier_steps",
+        "may_be_applied",
+        lambda _, effect: effect.result is not None,
+    ),
+    "no-second-try": ("effects.dispatch", "as_tried", lambda _, call: call),
+    "lent-values-are-stored": ("decorators.spec.TaskSpec", "stored", lambda _, values: dict(values)),
+}
+"""The same, for tasks with ``ignore=``."""
 
 
 def sabotage(name: str) -> None:
-    place, function, replacement = SABOTAGES[name]
-    owner = resolve_name(f"effectlog._core.effects.{place}")
+    place, function, replacement = (SABOTAGES | LENT_SABOTAGES)[name]
+    owner = resolve_name(f"effectlog._core.{place}")
     assert hasattr(owner, function), f"{place}.{function} has moved"
     setattr(owner, function, replacement)

@@ -8,6 +8,9 @@ from system.programs.oracle import Verdict, judge
 from system.programs.tree import (
     APPLYING,
     Answer,
+    Call,
+    Choice,
+    EachCard,
     Enqueue,
     Finally,
     Gather,
@@ -16,6 +19,7 @@ from system.programs.tree import (
     Program,
     Race,
     Send,
+    Swap,
     Task,
     Timeout,
     Try,
@@ -91,8 +95,42 @@ CASES = {
 }
 """``a`` succeeds, ``a:lost`` gets that answer, ``a!denied`` is that event, and ``=ab`` is the result."""
 
+PAY = (Send("a", card="argument"),)
+INVOICE = (Try((EachCard(*PAY),), "Declined", (B,)),)
+CHOICES = Choice((A,), (B,)), Choice((C,), (D,))
+INNER_CHOICE = Task("inner", CHOICES[:1], ignores=True), CHOICES[1]
+SWAP = (Swap((A,), (B,)),)
+LENT_CASES = {
+    "another card after a decline": (PAY, "x1/a:bad_card y2/a =a", Verdict.RIGHT),
+    "another card after a lost answer": (PAY, "x1/a:lost y2/a =a", Verdict.TWO_CARDS),
+    "two cards under one operation id": (PAY, "x1/a:bad_card y1/a =a", Verdict.TWO_CARDS),
+    "two cards after a warning": (PAY, "x1/a !warned y2/a =a", Verdict.TWO_CARDS),
+    "two cards after an approval": (PAY, "x1/a a!approved y2/a =a", Verdict.ANNOUNCED),
+    "one card twice after an approval": (PAY, "x1/a a!approved x2/a =a", Verdict.TWICE),
+    "a decline stays": (PAY, "x1/a:bad_card !failed", Verdict.BLOCKED),
+    "a call hangs": (PAY, "x1/a !stuck", Verdict.NEVER_FINISHES),
+    "the decline of another call": (PAY, "x1/a:bad_card x!declined y2/a =a", Verdict.FOREIGN_DECLINE),
+    "a stored password": (PAY, "x1/a !leaked =a", Verdict.LEAKED),
+    "an invoice after declines": (INVOICE, "x1/a:bad_card y2/a:bad_card b =b", Verdict.RIGHT),
+    "a card after the invoice": (INVOICE, "x1/a:bad_card b y2/a =a", Verdict.UNANNOUNCED),
+    "the flag is set": (CHOICES, "a c =ac", Verdict.RIGHT),
+    "the flag changes in time": (CHOICES, "a:refused b d =bd", Verdict.RIGHT),
+    "the flag changes too late": (CHOICES, "a d =ad", Verdict.UNANNOUNCED),
+    "both branches after a warning": (CHOICES, "a !warned b d =bd", Verdict.UNANNOUNCED),
+    "both branches in a failed run": (CHOICES, "a b !failed", Verdict.UNANNOUNCED),
+    "an inner task had another flag": (INNER_CHOICE, "a d =ad", Verdict.RIGHT),
+    "one order": (SWAP, "a b =ab", Verdict.RIGHT),
+    "the other order": (SWAP, "b a =ab", Verdict.RIGHT),
+}
+"""``x1/a`` is a request with the card ``x`` and the operation id ``1``."""
+
 
 def events_of(word: str) -> list[Event]:
+    if "/" in word:
+        (card, operation), request = word.split("/")
+        *applied, answer = events_of(request)
+        applied = [event._replace(detail=operation) for event in applied]
+        return [Event(Kind.CARD, answer.name, [card, operation]), *applied, answer]
     if word.startswith("="):
         return [Event(Kind.RETURNED, "main", list(word[1:]))]
     if "!" in word:
@@ -109,3 +147,10 @@ def test_the_verdict_on_a_history(case: str) -> None:
     body, history, verdict = CASES[case]
     events = [event for word in history.split() for event in events_of(word)]
     assert judge(Program(Task("main", body)), events) is verdict
+
+
+@pytest.mark.parametrize("case", LENT_CASES)
+def test_the_verdict_on_a_history_with_lent_values(case: str) -> None:
+    body, history, verdict = LENT_CASES[case]
+    events = [event for word in history.split() for event in events_of(word)]
+    assert judge(Program(Task("main", body, ignores=True), calls=(Call(),)), events) is verdict

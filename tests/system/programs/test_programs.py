@@ -12,10 +12,12 @@ from pathlib import Path
 
 import pytest
 from support.platforms import not_on_windows
+from system.programs.lent_drawing import draw_lending
 from system.programs.operating import Mode
 from system.programs.oracle import FAULTS, Verdict
-from system.programs.sabotage import SABOTAGES
-from system.programs.shapes import SHAPES
+from system.programs.sabotage import LENT_SABOTAGES, SABOTAGES
+from system.programs.shapes import LENT_SHAPES, SHAPES
+from system.programs.tree import Enqueue, Gather, Program, find
 
 pytestmark = [pytest.mark.slow, not_on_windows("Windows has no fork")]
 
@@ -50,6 +52,22 @@ NOTICED = {
     "no-replay-of-refusals": ("15", Mode.WARN, Verdict.ANNOUNCED),
 }
 """For each sabotage, the seed of a program without concurrency, a mode, and the verdict that it then gets."""
+LENT_PINNED = [
+    (Mode.WARN, "sqlite", range(60)),
+    (Mode.REJECT, "sqlite", range(100, 125)),
+    (Mode.WARN, "postgres", range(200, 212)),
+]
+LENT_NOTICED = {
+    "other-values-only-warn": {
+        "card-in-key": Verdict.TWO_CARDS,
+        "reordered-steps": Verdict.TWO_CARDS,
+        "card-after-invoice": Verdict.UNANNOUNCED,
+        "other-enqueue": Verdict.UNANNOUNCED,
+    },
+    "doubts-are-failures": {"key-in-doubt": Verdict.TWO_CARDS},
+    "no-second-try": {"another-card": Verdict.BLOCKED},
+    "lent-values-are-stored": {"another-card": Verdict.LEAKED},
+}
 
 
 @pytest.fixture
@@ -108,6 +126,36 @@ def test_the_same_programs_pass_without_sabotage(execute, mode: Mode) -> None:
     seeds = [seed for seed, its_mode, _ in NOTICED.values() if its_mode is mode]
     for verdict, story in execute(*seeds, f"--mode={mode}").values():
         assert verdict in (Verdict.RIGHT, Verdict.STOPPED), story
+
+
+def is_sequential(program: Program) -> bool:
+    return program.executed_by != "two callers" and not any(find(program, Gather | Enqueue))
+
+
+@pytest.mark.parametrize(("mode", "store", "seeds"), LENT_PINNED)
+def test_changing_values_cause_no_second_way(execute, mode: Mode, store: str, seeds: range) -> None:
+    chosen = [str(seed) for seed in seeds if is_sequential(draw_lending(seed))]
+    report = execute(*chosen, "--lent", f"--mode={mode}", f"--store={store}")
+    faults = [story for verdict, story in report.values() if verdict in FAULTS]
+    assert not faults, "\n".join(faults)
+    blocked = [story for verdict, story in report.values() if verdict == Verdict.BLOCKED]
+    assert len(blocked) <= len(report) / 5, "\n".join(blocked)
+
+
+@pytest.mark.parametrize("mode", [Mode.WARN, Mode.REJECT])
+def test_some_call_finishes_each_known_shape_with_lent_values(execute, mode: Mode) -> None:
+    for verdict, story in execute(*LENT_SHAPES, f"--mode={mode}").values():
+        assert verdict in (Verdict.RIGHT, Verdict.STOPPED), story
+
+
+@pytest.mark.parametrize(
+    ("sabotage", "store"),
+    [*((name, "sqlite") for name in LENT_SABOTAGES), ("lent-values-are-stored", "postgres")],
+)
+def test_the_oracle_notices_broken_lending(execute, sabotage: str, store: str) -> None:
+    expected = LENT_NOTICED[sabotage]
+    for shape, (verdict, story) in execute(*expected, f"--sabotage={sabotage}", f"--store={store}").items():
+        assert verdict == expected[shape], story
 
 
 def test_shrinking_keeps_the_verdict_and_drops_the_rest(execute, capfd: pytest.CaptureFixture[str]) -> None:

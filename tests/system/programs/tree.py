@@ -14,6 +14,7 @@ class Answer(StrEnum):
     OK = "ok"
     REFUSED = "refused"
     DECLINED = "declined"
+    BAD_CARD = "card declined"
     LOST = "answer lost"
     DROPPED = "request lost"
     SLOW = "slow"
@@ -48,6 +49,8 @@ class Send(Node):
     approval: Literal["approve", "reject"] | None = None
     undo: Send | None = None
     alert: bool = False
+    card: Literal["argument", "in key"] | None = None
+    """How a payment gets the lent card. It is one operation, whichever card pays."""
 
 
 @dataclass(frozen=True)
@@ -127,6 +130,33 @@ class Timeout(Node):
 
 
 @dataclass(frozen=True)
+class Choice(Node):
+    """The lent flag picks a branch."""
+
+    if_set: Block
+    otherwise: Block
+
+
+@dataclass(frozen=True)
+class Swap(Node):
+    """The lent flag reverses the order of two blocks."""
+
+    first: Block
+    second: Block
+
+    def as_choice(self) -> Choice:
+        return Choice(self.second + self.first, self.first + self.second)
+
+
+@dataclass(frozen=True)
+class EachCard(Node):
+    """Tries one payment with each lent card, until one pays."""
+
+    payment: Send | Task
+    catches: Literal["Declined", "(Declined, ConnectionRefusedError)"] = "Declined"
+
+
+@dataclass(frozen=True)
 class Task(Node):
     """A task, and its call. A ``stacked`` one has both decorators on one function, if its body allows it."""
 
@@ -134,11 +164,24 @@ class Task(Node):
     body: Block
     how: Literal["call", "once", "stacked"] = "call"
     on_error: Literal["retry", "caller", "undo"] = "retry"
+    ignores: bool = False
+    """Whether it takes the lent values, and lists them in ``ignore=``."""
+    card_in_key: bool = False
 
 
 @dataclass(frozen=True)
 class Enqueue(Node):
     task: Task
+
+
+@dataclass(frozen=True)
+class Call(Node):
+    """The values that one call lends. Outside ``EachCard``, a payment uses the first card."""
+
+    cards: tuple[str, ...] = ("good1",)
+    flag: bool = False
+    hasty: bool = False
+    """Whether the next call comes before the operator does."""
 
 
 @dataclass(frozen=True)
@@ -148,6 +191,10 @@ class Program(Node):
     executed_by: Literal["a caller", "a worker", "two callers"] = "a caller"
     shares_functions: bool = False
     """Whether operations with the same options are calls of one function, as in ``charge(provider)``."""
+    calls: tuple[Call, ...] = ()
+    """The first calls, if a task has ``ignore=``. A main task without it reads one in each attempt."""
+    renews_operations: bool = False
+    """Whether the operator adds ``new_operation=True`` to ``NotApplied``."""
 
 
 def children(node: Node) -> Iterator[Node]:

@@ -18,6 +18,8 @@ from system.programs.tree import (
     KILLING,
     Answer,
     Block,
+    Choice,
+    EachCard,
     Enqueue,
     Finally,
     Gather,
@@ -28,6 +30,7 @@ from system.programs.tree import (
     Send,
     Signal,
     Steps,
+    Swap,
     Task,
     Timeout,
     Try,
@@ -101,7 +104,8 @@ class Way:
 class Evaluation:
     """In each method, ``cut`` says that the code may be cancelled or abandoned wherever it waits."""
 
-    def __init__(self, events: list[Event]) -> None:
+    def __init__(self, events: list[Event], *, flag: bool = False) -> None:
+        self.flag = flag
         self.events = events
         self.applied_at = {event.name: at for at, event in enumerate(events) if event.kind == Kind.APPLIED}
 
@@ -139,6 +143,9 @@ class Evaluation:
             Timeout: self.timeout,
             Task: self.task,
             Enqueue: self.enqueue,
+            Choice: self.choice,
+            Swap: self.swap,
+            EachCard: self.each_card,
         }[type(node)]
         ways = set(evaluate(node, cut))
         if cut and not isinstance(node, Own):
@@ -160,7 +167,7 @@ class Evaluation:
             return
         if Answer.REFUSED in answers:
             yield Way(error=Error("ConnectionRefusedError", lasting=send.refusal == "final"))
-        if Answer.DECLINED in answers:
+        if Answer.DECLINED in answers or Answer.BAD_CARD in answers:
             yield Way(error=Error("Declined", lasting=True))
         if self.details(Kind.DENIED, send.name) or self.details(Kind.REJECTED, send.name):
             yield Way(error=REJECTED)
@@ -257,8 +264,20 @@ class Evaluation:
             for way in self.block(node.body, cut=True):
                 yield way.raising(Error("TimeoutError")) if way.error == CANCELLED else way
 
+    def choice(self, node: Choice, cut: bool) -> set[Way]:
+        return self.block(node.if_set if self.flag else node.otherwise, cut)
+
+    def swap(self, node: Swap, cut: bool) -> set[Way]:
+        return self.choice(node.as_choice(), cut)
+
+    def each_card(self, node: EachCard, cut: bool) -> set[Way]:
+        """The loop ends as its last try does, and the earlier tries have applied nothing."""
+        return self.node(node.payment, cut)
+
     def task(self, task: Task, cut: bool) -> Iterator[Way]:
         ways = self.block(task.body, cut)
+        if task.ignores:  # Each task has one flag, but another call may have finished an inner task.
+            ways |= Evaluation(self.events, flag=not self.flag).block(task.body, cut)
         if any(event.kind == Kind.REJECTED and event.detail == task.name for event in self.events):
             # A person has stopped the task, however far an earlier attempt had come.
             ways |= {way.abandoned().raising(REJECTED) for way in ways}
