@@ -35,7 +35,7 @@ CURES = (
     "effect that replaces nothing, such as an alert, with after_doubt=True. With "
     'on_divergence="hold", a task asks a person first'
 )
-_BEFORE_WARNING, _BEFORE_STOPPING = 0.5, 2.0
+_BEFORE_WARNING, _BEFORE_ASKING = 0.5, 2.0
 """Seconds that concurrent work gets to reach its next recorded step."""
 _POLL = 0.005
 
@@ -140,7 +140,7 @@ def _may_catch_up(attempt: Attempt, is_async: bool) -> bool:
     waited: float = attempt.journal.earlier_steps.stalled_for()
     if waited < POOL_DELAY and not attempt.body.is_main_caller:
         return True  # The body may be about to start more work.
-    limit = _BEFORE_STOPPING if attempt.task.is_strict else _BEFORE_WARNING
+    limit = _BEFORE_ASKING if attempt.task.is_strict else _BEFORE_WARNING
     return waited < limit and _has_company(attempt)
 
 
