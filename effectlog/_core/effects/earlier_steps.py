@@ -131,6 +131,7 @@ class EarlierSteps:
             if alerts[effect.name] or not may_be_applied(self._attempt, effect):
                 continue
             # Django's mail can declare none of the cures, and a deploy may have removed an effect.
+            # But lent values may change a mail's key.
             removed = alerts[effect.name] is None and not _calls_tool(effect)
             minor = (effect.name == MAIL and not self._attempt.task.ignore) or (removed and not strict)
             place = effect.attempt, effect.finished_at or effect.started_at

@@ -337,7 +337,8 @@ class Refusals:
             for step in self._steps
             if step.key is None or step.key in applied
         ]
-        decision = decide(refusals, steps, self.ending, strict=attempt.task.is_strict)
+        stops = bool(attempt.task.ignore) and not attempt.task.holds_divergence
+        decision = decide(refusals, steps, self.ending, strict=attempt.task.is_strict, stops=stops)
         for key in decision.collected:
             post_mark(attempt, way_mark(attempt, "collected", key))
         for key in decision.resend:

@@ -53,17 +53,23 @@ class Decision(NamedTuple):
 
 
 def decide(
-    refusals: Sequence[Failure], steps: Sequence[Step], ending: Sequence[Failure], *, strict: bool
+    refusals: Sequence[Failure],
+    steps: Sequence[Step],
+    ending: Sequence[Failure],
+    *,
+    strict: bool,
+    stops: bool = False,
 ) -> Decision:
     """Decide about each effect that has a recorded refusal.
 
     ``refusals`` has the first failure of each such effect in this attempt. ``ending`` has the failures that
     the task has raised or wrapped, and is empty for an error of its own. ``strict`` takes no guess for proof.
+    If another way ``stops`` the task, only a replayed refusal lets it finish, so no loop is assumed.
     """
     key_at = {last.at: last.key for last in ending}
     named = set(key_at.values())
     # A loop that collects failures ends in one of these two ways.
-    wants_all = not ending or any(_was_kept(last, steps) for last in ending)
+    wants_all = not stops and (not ending or any(_was_kept(last, steps) for last in ending))
     resend, left_new = [], False
     for refusal in refusals:
         if refusal.key in named or wants_all or not _may_be_replaced(refusal, steps, key_at):

@@ -329,6 +329,22 @@ async def test_a_calling_task_without_ignore_brings_the_next_card(log, providers
     assert await bills() == "B"
 
 
+@pytest.mark.parametrize(
+    ("error", "end"), [(ConnectionRefusedError, ("succeeded", 2)), (Declined, ("failed", 1))]
+)
+async def test_a_workers_task_retries_its_call_after_an_outage_only(log, providers, error, end) -> None:
+    pay = lending(charging())
+
+    @task
+    async def bill() -> str:
+        return await pay("A")
+
+    providers.errors["A"] = [error()]
+    async with log.worker(tasks=[bill]):
+        record = await reached(await log.enqueue(bill), "succeeded", "failed")
+    assert (record.state, len(record.attempts)) == end
+
+
 async def test_a_call_notices_an_expired_question(log, providers) -> None:
     pay = lending(charging(approval="Charge?", approval_within=1))
     with pytest.raises(EffectRejected, match="not approved in time"):

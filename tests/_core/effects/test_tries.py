@@ -361,6 +361,14 @@ async def test_a_call_that_misses_a_paid_fallback_keeps_the_refusal(log, provide
     assert providers.applied == ["B", "mail"]
 
 
+async def test_a_fail_over_is_finished_after_an_error_of_the_tasks_own(log, providers) -> None:
+    pay = takes_steps(lambda name: fail_over(name, "B"))
+    providers.down("A")
+    await fails(log, pay, "A!", LookupError)
+    await log.run(pay, "A")
+    assert providers.applied == ["B"]
+
+
 async def test_a_later_call_may_skip_a_declared_alert(log, providers, recwarn) -> None:
     @lending
     def pay(card: str) -> None:
