@@ -49,7 +49,10 @@ def judge_lending(program: Program, events: list[Event]) -> Verdict:
     events = [event for event in events if event.kind != Kind.WARNED]
     if any(event.kind == Kind.LEAKED for event in events):
         return Verdict.LEAKED
-    if any(event.kind == Kind.DECLINED and event.name not in event.detail for event in events):
+    is_kept = any("doesn't restart the failed run" in str(event.detail) for event in events)
+    if not is_kept and any(
+        event.kind == Kind.DECLINED and event.name not in event.detail for event in events
+    ):
         return Verdict.FOREIGN_DECLINE
     verdict = judge_cards(events) or judge_ways(program, events)
     if verdict in FAULTS or events[-1].kind == Kind.RETURNED:
