@@ -340,6 +340,22 @@ async def test_an_inner_runs_not_applied_is_no_proof_either(log, providers) -> N
     assert await pay("") == "wallet"
 
 
+async def test_a_calling_task_takes_no_fallback_after_a_conflict(log, providers) -> None:
+    pay = takes_steps()
+
+    def checkout(card: str) -> None:
+        try:
+            pay(card)
+        except Exception:
+            send("wallet")
+
+    await fails(log, pay, "A!", LookupError)
+    with pytest.raises(EffectConflict) as caught:
+        await asyncio.to_thread(checks_out := lending(checkout), "B")
+    await log.run(checks_out, "A")
+    assert (providers.applied, caught.value.effect_key) == (["A"], "send:B")
+
+
 async def test_an_alert_may_have_another_text_in_each_call(log, providers) -> None:
     tell = effect(key="tell", after_doubt=True)(lambda text: providers.request(text))  # noqa: PLW0108
     pay = takes_steps(tell)
