@@ -210,6 +210,7 @@ async def test_an_unstorable_argument_leads_to_ignore_unless_it_is_a_connection(
     assert "ignore=" not in str(caught.value)
 
 
+@pytest.mark.framework
 def test_a_session_is_refused_and_an_object_that_has_one_warns_once(tmp_path, recwarn) -> None:
     from sqlalchemy import Column, Integer, create_engine, orm
 
