@@ -47,6 +47,8 @@ def test_the_earlier_build_reads_the_same(not_yet_made: str, tmp_path: Path) -> 
     # That build lacks the tags of these values, as docs/upgrading.md says, and two later fields.
     (later,) = (run_id for run_id, run in written["runs"].items() if run["idempotency_key"] == "later-values")
     assert found["runs"][later]["state"] == written["runs"].pop(later)["state"]
+    for run_with_ignore in (one for one in written["runs"].values() if one["task"].endswith("pays_by_card")):
+        run_with_ignore["task"] = f"effectlog.call:{run_with_ignore['task']}"  # So its workers leave it.
     assert [
         path for path in differences(written, found) if not path.endswith(("/followed_by", "/missed"))
     ] == []
