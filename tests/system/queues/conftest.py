@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import shutil
 import socket
 import subprocess
@@ -14,7 +15,8 @@ from support.queue_shop import QueueShop, until
 
 
 @pytest.fixture(scope="session")
-def redis_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+def redis_urls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Iterator[str]]:
+    """Unused databases. In a used one, a killed worker's dying child could still take a message."""
     if (program := shutil.which("redis-server")) is None:
         pytest.skip("needs Redis (apt-get install redis-server)")
     port = free_port()
@@ -23,11 +25,11 @@ def redis_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", port)) == 0
 
-    command = [program, "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+    command = [program, "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--databases", "1000"]
     with subprocess.Popen(command, cwd=tmp_path_factory.mktemp("redis"), **quiet()) as server:
         try:
             until(listens)
-            yield port
+            yield (f"redis://127.0.0.1:{port}/{number}" for number in itertools.count())
         finally:
             server.kill()
 

@@ -29,12 +29,11 @@ task_postrun.connect(lambda task_id, retval, **_: print(f"returned {task_id} {re
 class Broker:
     """Starts the shop's workers and sends them messages, in a Redis database that nothing else uses."""
 
-    def __init__(self, shop: QueueShop, port: int, database: int) -> None:
+    def __init__(self, shop: QueueShop, url: str) -> None:
         self.shop = shop
-        url = shop.environment["REDIS_URL"] = f"redis://127.0.0.1:{port}/{database}"
+        shop.environment["REDIS_URL"] = url
         shop.append("tasks.py", TELL_RETURNS)
         self.app = celery.Celery(broker=url, backend=url, set_as_current=False)
-        self.app.backend.client.flushdb()
 
     def worker(self, pool: str = "prefork") -> Popen[bytes]:
         alone = ["--without-mingle", "--without-gossip"]  # Saves a second of looking for other workers.
@@ -57,16 +56,16 @@ class Broker:
 
 
 @pytest.fixture
-def broker(shop: QueueShop, redis_port: int) -> Iterator[Broker]:
-    yield (made := Broker(shop, redis_port, 1))
+def broker(shop: QueueShop, redis_urls: Iterator[str]) -> Iterator[Broker]:
+    yield (made := Broker(shop, next(redis_urls)))
     made.close()
 
 
 @pytest.fixture(scope="module")
-def prefork(tmp_path_factory: pytest.TempPathFactory, redis_port: int) -> Iterator[Broker]:
+def prefork(tmp_path_factory: pytest.TempPathFactory, redis_urls: Iterator[str]) -> Iterator[Broker]:
     """A broker with a running worker, for the tests that leave the worker alive."""
     with QueueShop(tmp_path_factory.mktemp("prefork")) as shop:
-        made = Broker(shop, redis_port, 2)
+        made = Broker(shop, next(redis_urls))
         shop.edit("tasks.py", "countdown=30", "countdown=0")
         made.worker()
         yield made

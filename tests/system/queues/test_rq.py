@@ -14,10 +14,9 @@ from support.queue_shop import QueueShop, until
 
 
 @pytest.fixture
-def redis(shop: QueueShop, redis_port: int) -> Iterator[Redis]:
-    url = shop.environment["REDIS_URL"] = f"redis://127.0.0.1:{redis_port}/3"
+def redis(shop: QueueShop, redis_urls: Iterator[str]) -> Iterator[Redis]:
+    url = shop.environment["REDIS_URL"] = next(redis_urls)
     with Redis.from_url(url) as connection:
-        connection.flushdb()
         yield connection
 
 
