@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
 from effectlog._base.model import AttemptOutcome, Policy, RunState
+from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.protocol import Store
 from effectlog.store.rows import EffectRow, NewRun, RequestClock, RunRow, StoredRun
@@ -138,8 +139,13 @@ class Bench:
         self._made.append(run.id)
         return run
 
-    async def batch(self, *commands: c.Command) -> list[c.Outcome]:
-        outcomes = await self.store.apply(commands)
+    async def batch(self, *commands: c.Command, tries: int = 10) -> list[c.Outcome]:
+        try:
+            outcomes = await self.store.apply(commands)
+        except StoreError as error:  # A live store's workers lock the runs of every wait that they check.
+            if error.reason is not StoreTrouble.RUN_LOCKED or tries == 1:
+                raise
+            return await self.batch(*commands, tries=tries - 1)
         equal(len(outcomes), len(commands), "the number of outcomes")
         return outcomes
 
@@ -157,7 +163,7 @@ class Bench:
             await store.close()
         for command in self.undo:
             await self.store.apply([command])
-        await self.store.apply([c.CancelRun(run_id, force=True) for run_id in self._made])
+        await self.batch(*(c.CancelRun(run_id, force=True) for run_id in self._made))
         for run_id in self._made:
             stored = await self.store.get(run_id)
             doubts = [effect.key for effect in stored.effects if effect.unsettled] if stored else []

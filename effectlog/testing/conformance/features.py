@@ -364,6 +364,16 @@ async def _wake(bench: Bench, run_id: str) -> RunState:
     return await bench.state(run_id)
 
 
+async def _claim(bench: Bench, wanted: str, *, by_id: bool = True) -> c.Fence:
+    """Claim a run that has been part of a wait. A claim skips it while a live worker checks that wait."""
+    for _try in range(50):
+        if claimed := await (bench.claimed(run_id=wanted) if by_id else bench.claimed("task")):
+            break
+        await bench.pass_time(0.05)
+    equal([stored.row.id for stored in claimed], [wanted], "the runs claimed")
+    return c.Fence(wanted, claimed[0].row.attempt)
+
+
 @CHILDREN.guarantee("a run that waits for others goes on once all of them have ended, however they ended")
 async def _(bench: Bench) -> None:
     parent = await bench.running()
@@ -377,11 +387,7 @@ async def _(bench: Bench) -> None:
     await bench.do(c.CancelRun(children[2].run_id, force=True))
     await bench.crash(children[3], state=RunState.FAILED)
     equal(await _wake(bench, parent.run_id), RunState.PENDING, "the parent's state after all have ended")
-    for _try in range(50):  # A live store's workers wake the run too, and a claim skips it while one does.
-        if claimed := await bench.claim():
-            break
-        await bench.pass_time(0.05)
-    equal(claimed, [parent.run_id], "the runs claimed")
+    await _claim(bench, parent.run_id, by_id=False)
 
 
 @CHILDREN.guarantee("a run that waits for some of several goes on after that many, or at its time")
@@ -394,7 +400,7 @@ async def _(bench: Bench) -> None:
     await bench.end(second)
     equal(await _wake(bench, parent.run_id), RunState.PENDING, "the state after one of two has ended")
     await bench.pass_time(0.1)
-    await bench.take(timed.run_id)
+    await _claim(bench, timed.run_id)
 
 
 @CHILDREN.guarantee("a run does not wait for one that has ended, or is not stored")
@@ -422,7 +428,7 @@ async def _(bench: Bench) -> None:
     await bench.do(c.RetryRun(first.run_id))
     await bench.end(last)
     equal(await _wake(bench, parent.run_id), RunState.WAITING, "the parent's state during the retry")
-    await bench.end(await bench.take(first.run_id))
+    await bench.end(await _claim(bench, first.run_id))
     equal(await _wake(bench, parent.run_id), RunState.PENDING, "the parent's state after both have ended")
 
 

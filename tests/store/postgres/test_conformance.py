@@ -3,10 +3,10 @@ server."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 import pytest
-from support.postgres_commands import create, do, new_run
+from support.postgres_commands import create, do, new_run, psql
 
 from effectlog.errors import StoreError, StoreRefused
 from effectlog.store import commands as c
@@ -16,6 +16,7 @@ from effectlog.store.probe import DryRunTarget, prove
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredRun
 from effectlog.testing.conformance import GUARANTEES, check_store
+from effectlog.testing.conformance.features import CHILDREN
 
 
 @pytest.mark.timeout(180)
@@ -29,6 +30,37 @@ async def test_the_store_gives_every_guarantee(open_store: Callable[..., Awaitab
     report.raise_if_failed()
     assert len(report.passed) == len(GUARANTEES)
     assert await store.find(RunFilter()) == before, "the check changed what it did not make"
+
+
+async def test_a_worker_that_checks_a_wait_meanwhile_fails_no_guarantee(postgres_database: str) -> None:
+    """Workers check the waits of every task, and lock both the waiting run and the awaited ones."""
+    in_waits: list[str] = []
+
+    class BesideAWorker(PostgresStore):
+        last: Sequence[c.Command] = ()
+
+        async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
+            is_repeat, self.last = commands == self.last, commands
+            match commands:
+                case [c.EndAttempt(fence=fence, wait=c.Wait(runs=awaited))] if awaited:
+                    in_waits.extend([fence.run_id, *awaited])
+                case [c.Claim() | c.RetryRun()] if not is_repeat:
+                    async with worker.transaction():
+                        await worker.execute(
+                            "SELECT 1 FROM effectlog.runs WHERE id = ANY($1) FOR UPDATE", in_waits
+                        )
+                        return await super().apply(commands)
+            return await super().apply(commands)
+
+    async def open_store() -> PostgresStore:
+        store = BesideAWorker(postgres_database)
+        await store.open()
+        return store
+
+    async with psql(postgres_database) as worker:
+        report = await check_store(open_store, only={one.name for one in CHILDREN.guarantees})
+    report.raise_if_failed()
+    assert in_waits
 
 
 @pytest.mark.parametrize("way", [PostgresStore])
