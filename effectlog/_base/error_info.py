@@ -13,7 +13,6 @@ from typing import Any, TypeVar, cast
 from effectlog._base.caused_by import by_class
 from effectlog._base.internals.callers import user_frame_indexes, without_our_frames
 from effectlog._base.model import ErrorInfo
-from effectlog._base.printable import NEXT_CALL
 from effectlog._compat.earlier_paths import loaded
 from effectlog.errors import EffectFailed, EffectLogError, RunFailed
 
@@ -60,7 +59,7 @@ def describe(error: BaseException) -> ErrorInfo:
 def _ends_for_good(error: BaseException) -> bool:
     if isinstance(error, RunFailed):
         stored = (vars(error).get(name) or "" for name in ("type_name", "message", "traceback"))
-        return is_final(ErrorInfo(*map(str, stored))) and not text_of(error).endswith(NEXT_CALL)
+        return is_final(ErrorInfo(*map(str, stored))) and not awaits_next_call(error)
     return isinstance(error, EffectFailed)
 
 
@@ -266,6 +265,11 @@ def as_run_failed(error: X) -> X | RunFailed:
     """Return the plain RunFailed behind an error that also has its task's class, or else the error."""
     ours, _ = _halves(error)
     return ours if isinstance(ours, RunFailed) else error
+
+
+def awaits_next_call(error: BaseException) -> bool:
+    """Whether this is the failure of a run with ``ignore=``, which the next call with its key resumes."""
+    return "_awaits_next_call" in vars(as_run_failed(error))
 
 
 def with_original(ours: E, kind: type[BaseException], original: Original | None, text: str) -> E:

@@ -204,17 +204,19 @@ class Run(Generic[R_co]):
         retry = another_round = (
             f"; {then}'effectlog retry {self.id}{store}' gives it another round of attempts"
         )
-        if kind.endswith(".EffectRejected"):
-            retry = ""  # A rejection is final, and its message already says what to do.
-        elif self._needs_call:
-            retry = "" if message.endswith(NEXT_CALL) else f"; the run {NEXT_CALL}"
-        elif is_final(error):
-            retry = "" if message.endswith(ONLY_REPLAYED) else f"; {ONLY_REPLAYED}"
+        flags = {}
         if self._undo is RunState.SUCCEEDED:
             retry = "; it is undone"
         elif self._undoes or self._undo is not None:
             how = "its task undoes its effects" if self._undo is None else state_in_words(self._undo)
             retry = f"; {how}; see 'effectlog show {self.id}{store}'"
+        elif kind.endswith(".EffectRejected"):
+            retry = ""  # A rejection is final, and its message already says what to do.
+        elif self._needs_call:
+            retry = "" if message.endswith(NEXT_CALL) else f"; the run {NEXT_CALL}"
+            flags["_awaits_next_call"] = True
+        elif is_final(error):
+            retry = "" if message.endswith(ONLY_REPLAYED) else f"; {ONLY_REPLAYED}"
         failed = RunFailed(
             f"run {self.id} failed with {kind}: {message}{retry}",
             run_id=self.id,
@@ -222,6 +224,7 @@ class Run(Generic[R_co]):
             message=message,
             traceback=traceback,
             undone=self._undo is RunState.SUCCEEDED,
+            **flags,
         )
         if traceback:  # Python prints notes below the message, where users look for their own code.
             failed.add_note(f"\n{TASK_HEADING}\n\n{traceback}")
