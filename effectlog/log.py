@@ -51,7 +51,7 @@ from effectlog._core.features.schedules.ticker import list_schedules, set_paused
 from effectlog._core.keys import seals_of
 from effectlog._core.keys.identity import as_earlier
 from effectlog._core.runs.doubts import compared, doubt_filter, doubt_record, doubts
-from effectlog._core.runs.enqueue import Enqueuer, subscriptions_of
+from effectlog._core.runs.enqueue import Blocking, Enqueuer, subscriptions_of
 from effectlog._core.runs.erase import Erasure, erase, plan_erasure
 from effectlog._core.runs.find import (
     RunFilters,
@@ -1066,6 +1066,8 @@ class PreparedCall:
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
         on_commit: Callable[[Callable[[], None]], object],
+        *,
+        queries: bool = True,
     ) -> None:
         spec, attempt = spec_of(task), attempt_or_none()
         key = options_of(with_key(task, args, kwargs)).idempotency_key
@@ -1085,7 +1087,8 @@ class PreparedCall:
         self.key = key or str(uuid.uuid4())
         keyed, enqueuer = task.with_options(idempotency_key=self.key), log._enqueuer  # noqa: SLF001 - ours
         command = enqueuer.command(keyed, args, kwargs, attempt, None)
-        enqueuer.check_saved((keyed, args, kwargs))
+        if queries:  # Otherwise the task needs neither rows nor its tenant's schema.
+            enqueuer.check_saved((keyed, args, kwargs))
         self.log = log
         self._enqueue = partial(enqueuer.enqueue, keyed, args, kwargs, prepared=command)
 
@@ -1096,6 +1099,10 @@ class PreparedCall:
             return await signals_last(self._enqueue())
 
         return self.log.sync._call(store(), "log.enqueue(...)")  # noqa: SLF001 - ours
+
+    def commit(self) -> None:
+        """Store the run from outside any attempt; durable on return. Blocks even on an event loop."""
+        without_waiting(self._enqueue(into=Blocking(self.log.run_service)))
 
     def within(self, transaction: Any) -> None:
         """Store the run in a sync driver's open transaction."""

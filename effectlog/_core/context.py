@@ -339,6 +339,10 @@ class Hooks:
     """Called on the caller's thread with the ``Runtime`` and the task's name; entered on any thread."""
     task_of_run: Callable[[Any, "StoredRun", Any], Any] = lambda task, _run, _codec: task
     """Returns the ``TaskSpec`` with the options that were chosen for this run."""
+    argument_bytes: dict[str, int] = field(default_factory=dict)
+    """The size that a task's arguments may have, even if ``max_value_bytes`` is less."""
+    retention: dict[str, float] = field(default_factory=dict)
+    """The seconds after which workers purge a task's succeeded and cancelled runs, with their keys."""
 
 
 hooks = Hooks()

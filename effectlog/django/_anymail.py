@@ -8,6 +8,7 @@ from effectlog._base.internals.of_clients import is_a, raised_in
 from effectlog._base.model import MarkKind
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.writes import post_mark
+from effectlog._core.clients.failures import _group
 from effectlog.clients.failures import NOT_SENT
 from effectlog.destinations.responses import read_answer
 from effectlog.errors import CodecUnavailable, EncodingError
@@ -25,6 +26,19 @@ def is_refusal(error: BaseException) -> bool:
         return isinstance(error.__cause__, NOT_SENT) or (answer.status in _REFUSALS and not answer.retries)
     before = ("run_pre_send", "build_message_payload", "get_request_params")
     return is_a(error, "anymail.AnymailRecipientsRefused") or raised_in(error, "anymail", *before)
+
+
+def _is_invalid(error: BaseException) -> bool:
+    status = read_answer(error.__cause__ or error).status
+    return status in (400, 413, 422) or is_a(error, "anymail.AnymailRecipientsRefused")
+
+
+INVALID = _group("INVALID", "The provider refuses this mail for good.", {"anymail.AnymailError": _is_invalid})
+
+
+def has_receivers(backend: Any) -> bool:
+    signals = import_module("anymail.signals")
+    return any(one.has_listeners(type(backend)) for one in (signals.pre_send, signals.post_send))
 
 
 def was_accepted(message: Any) -> bool:
@@ -48,10 +62,15 @@ def keep_status(attempt: Attempt, key: str, status: Any) -> None:
 
 def recorded_status(attempt: Attempt, key: str, addresses: list[str]) -> Any:
     """Return the recorded status. It is "unknown" if an operator or version 0.1 settled the mail."""
-    anymail, rows = import_module("anymail.message"), [(address, None, "unknown") for address in addresses]
+    rows = [(address, None, "unknown") for address in addresses]
     if mark := attempt.marks.rows.get((MarkKind.DOUBT, _mark_key(attempt, key))):
         rows = attempt.runtime.codec.decode(mark.value or b"")
-    status = anymail.AnymailStatus()
+    return status_of(rows)
+
+
+def status_of(rows: Any) -> Any:
+    """Build an ``anymail_status`` from each recipient's address, message id and status."""
+    status = (anymail := import_module("anymail.message")).AnymailStatus()
     if rows:
         status.set_recipient_status({to: anymail.AnymailRecipientStatus(*rest) for to, *rest in rows})
     return status

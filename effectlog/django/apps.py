@@ -63,7 +63,9 @@ def _declare_mail() -> None:
     with warnings.catch_warnings(action="ignore"):  # Django 6.1 deprecates EMAIL_BACKEND.
         backends = [one.get("BACKEND") for one in getattr(settings, "MAILERS", {}).values()]
         backends.append(getattr(settings, "EMAIL_BACKEND", None))
-    if "effectlog.django.mail.EmailBackend" in backends:
+    if has_outbox := "effectlog.django.outbox.EmailBackend" in backends:
+        import effectlog.django.outbox  # noqa: F401, PLC0415 - a worker must know its task
+    if has_outbox or "effectlog.django.mail.EmailBackend" in backends:
         from effectlog.django.mail import _declared  # noqa: PLC0415 - large, and few need it
 
         with suppress(ConfigurationError):  # The first mail reports a wrong setting.

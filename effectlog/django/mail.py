@@ -36,6 +36,7 @@ from effectlog.destinations import SMTP
 from effectlog.django import _anymail
 from effectlog.django._mail_keys import BODY, is_unsent, with_mail_key
 from effectlog.django.project import setting, under_test
+from effectlog.errors import ConfigurationError
 
 _CONTENT = ("body", "alternatives", "attachments", "template_id", "merge_data", "merge_global_data")
 """The last three are django-anymail's, for a body that the provider renders."""
@@ -48,11 +49,9 @@ class EmailBackend(BaseEmailBackend):
     """Sends through ``EFFECTLOG["EMAIL_BACKEND"]``, by default SMTP, which gets all options."""
 
     def __init__(self, fail_silently: bool = False, **options: Any) -> None:
-        path = setting("EMAIL_BACKEND", "django.core.mail.backends.smtp.EmailBackend")
-        if under_test():  # The outbox takes no options of a mail server.
-            path = "django.core.mail.backends.locmem.EmailBackend"
+        if under_test():  # Django's ``mail.outbox`` takes no options of a mail server.
             options = {name: value for name, value in options.items() if name == "alias"}
-        self._new = partial(import_string(path), **options)
+        self._new = partial(real_backend(), **options)
         self._plain = self._new(fail_silently=True) if fail_silently else self._new()
         self.alias, self.fail_silently = options.get("alias"), fail_silently
 
@@ -73,10 +72,13 @@ class EmailBackend(BaseEmailBackend):
                 "belongs to that task, a retry sends it again: start its thread with "
                 "current_attempt().bind(function), or send it from the task itself"
             )
-        return self._plain.send_messages(email_messages)
+        return self._send_outside(email_messages)
+
+    def _send_outside(self, messages: Any) -> Any:
+        return self._plain.send_messages(messages)
 
     def _record(self, message: Any) -> int:
-        mail = _Mail(message, self._new())  # Not silent, or a doubt would be hidden.
+        mail = Mail(message, self._new())  # Not silent, or a doubt would be hidden.
         try:
             return mail.send()
         except Exception:
@@ -88,11 +90,21 @@ class EmailBackend(BaseEmailBackend):
                 mail.backend.close()
 
 
-class _Mail:
+def real_backend() -> Any:
+    """Return the class that sends the mail."""
+    path = setting("EMAIL_BACKEND", "django.core.mail.backends.smtp.EmailBackend")
+    if path.startswith("effectlog."):
+        raise ConfigurationError(f"EFFECTLOG['EMAIL_BACKEND'] must name the backend that sends, not {path}")
+    return import_string("django.core.mail.backends.locmem.EmailBackend" if under_test() else path)
+
+
+class Mail:
     """One mail of a task, with a connection of its own."""
 
     def __init__(self, message: Any, backend: Any) -> None:
         self.message, self.backend = message, backend
+        self.options: dict[str, Any] = {}
+        """Replaces options of the mail effect."""
         self.attempt: Any = context.attempt_or_none()
         self.headers = {name.lower(): (name, value) for name, value in message.extra_headers.items()}
         self.anymail = is_a(backend, "anymail.AnymailBaseBackend")
@@ -130,7 +142,7 @@ class _Mail:
         contract = dataclasses.replace(
             SMTP, classify=self._classify, pause_after=setting("EMAIL_PAUSE_AFTER")
         )
-        spec = replace(call.spec, destination=contract, after_doubt=self._is_alert())
+        spec = replace(call.spec, destination=contract, after_doubt=self._is_alert(), **self.options)
         call = replace(call, spec=spec, noted_contract=stored)
         if is_unsent(record) and not (record and record.final) and not is_replayed_next(attempt, key):
             self._connect()  # Before the *started* record, so that a kill here leaves no doubt either.

@@ -20,6 +20,7 @@ _KEYS = (
     "EMAIL_BACKEND",
     "EMAIL_IN_DOUBT",
     "EMAIL_PAUSE_AFTER",
+    "EMAIL_RETENTION",
     "CARRY_LOCALE",
 )
 logs: dict[bool, EffectLog] = {}

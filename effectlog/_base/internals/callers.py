@@ -86,15 +86,19 @@ def users_site() -> int:
 
 
 def is_called_from(modules: tuple[str, ...]) -> bool:
-    """Whether one of these modules or packages is on this thread's stack.
+    """Whether one of these packages, modules or functions is on this thread's stack.
 
     Django doesn't say whether a thread serves a request. If it renames its modules, a view's mail gets a
     needless warning. Tested in ``test_mail.py``.
     """
     frame: FrameType | None = sys._getframe(1)  # noqa: SLF001
-    while frame is not None and not str(frame.f_globals.get("__name__")).startswith(modules):
+    while frame is not None and not _path_of(frame).startswith(modules):
         frame = frame.f_back
     return frame is not None
+
+
+def _path_of(frame: FrameType) -> str:
+    return f"{frame.f_globals.get('__name__')}.{frame.f_code.co_name}"
 
 
 def is_being_decorated(function: object, code: CodeType) -> bool:

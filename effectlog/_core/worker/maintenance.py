@@ -11,12 +11,14 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from datetime import timedelta
+from functools import partial
 
 from effectlog._base.model import RunState
 from effectlog._base.printable import counted, in_words
 from effectlog._base.user_warnings import warn
 from effectlog._base.validation import seconds
 from effectlog._core import telemetry
+from effectlog._core.context import hooks
 from effectlog._core.decorators.registry import in_queues, registered
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.engine.engine import Engine, Runtime
@@ -31,7 +33,7 @@ from effectlog._core.worker.worker_status import report
 from effectlog.errors import ConfigurationError, EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.optional_reads import key_keeper
-from effectlog.store.protocol import Concurrent
+from effectlog.store.protocol import Concurrent, RunFilter
 
 logger = logging.getLogger("effectlog")
 
@@ -81,21 +83,23 @@ async def purge(
     older_than: float,
     states: tuple[RunState, ...],
     keep_keys: float | None,
-    say: Callable[[str], object] = warn,
+    say: Callable[[str], object] | None = warn,
     tell: Callable[[str], object] | None = None,
+    *,
+    only: tuple[str, ...] | None = None,
 ) -> AsyncIterator[int]:
     """Delete runs that ended at least ``older_than`` seconds ago, yielding the count for each batch.
 
     After each batch, the purge sleeps three times as long as the batch took, up to a second. Other writers
     poll for the write lock and would otherwise starve. A purge can safely be interrupted at any time: each
     run is deleted atomically, and the next purge deletes the rest. ``say`` gets the notice of freed keys.
-    That of deleted dead letters goes to ``tell``, or to the log.
+    That of deleted dead letters goes to ``tell``, or to the log. ``only`` restricts it to these runs.
     """
     engine, beside = runtime.engine, isinstance(runtime.store, Concurrent)
     fewest, target = _CONCURRENT_BATCH if beside else _QUEUED_BATCH
     limit, freed = min(PURGE_BATCH, fewest), 0  # Start small, because the runs may have huge journals.
     while True:
-        began, batch = time.monotonic(), c.Purge(older_than, states, limit, None, keep_keys)
+        began, batch = time.monotonic(), c.Purge(older_than, states, limit, only, keep_keys)
         (outcome,) = await (engine.read(engine.commit_beside(batch)) if beside else engine.commit(batch))
         took = max(time.monotonic() - began, 0.001)  # Windows' clock may not have ticked.
         purged = outcome if isinstance(outcome, c.Purged) else c.Purged(0)
@@ -111,7 +115,7 @@ async def purge(
             break
         await asyncio.sleep(min(_REST * took, AWAY_INTERVAL))  # A batch may have waited through an outage.
         limit = max(fewest, min(PURGE_BATCH, int(limit * target / took)))
-    if freed and keep_keys is None and runtime.is_first("freed keys"):
+    if say and freed and keep_keys is None and runtime.is_first("freed keys"):
         say(
             f"this purge has freed {counted(freed, 'run key')}, so a late repeat would be executed "
             "again. To delete runs and keep their keys, pass keep_keys= (--keep-keys 400d)"
@@ -173,6 +177,16 @@ class Upkeep:
         if self._retention is not None:
             async for _ in purge(self._runtime, self._retention, ENDED, self._keep_keys):
                 pass
+        for task in hooks.retention.keys() & self._declared():
+            for state in (RunState.SUCCEEDED, RunState.CANCELLED):
+                await self._purge_task(task, state, hooks.retention[task])
+
+    async def _purge_task(self, task: str, state: RunState, retention: float) -> None:
+        store, last = self._engine.store, None
+        old = partial(RunFilter, state, task, PURGE_BATCH, until=store.clock.wall() - retention)
+        while ids := tuple(run.row.id for run in await self._engine.read(store.find(old(before=last)))):
+            async for _ in purge(self._runtime, retention, (state,), None, None, only=ids):
+                last = ids[-1]
 
     async def _gone(self) -> frozenset[str]:
         """Return the dead or long-silent workers that own no runs. Runs on the engine's loop."""

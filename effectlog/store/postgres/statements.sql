@@ -849,6 +849,14 @@ idempotency_key = {value}::text;
 -- name: find_runs_where_correlation_id
 correlation_id = {value}::text;
 
+-- name: find_runs_where_recipient
+-- A mail of the outbox lists all its recipients in its correlation id.
+correlation_id = ANY(ARRAY(
+    SELECT {value}::text UNION SELECT correlation_id FROM {schema}.runs
+    WHERE task = 'effectlog.outbox' AND (strpos(' ' || correlation_id || ' ', {value}::text) > 0
+                                      OR strpos(' ' || correlation_id || ' ', {value}::text) > 0)
+)) AND (task = 'effectlog.outbox' OR correlation_id = {value}::text);
+
 -- name: find_runs_where_parent_id
 parent_id = {value}::text;
 

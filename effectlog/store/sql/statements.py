@@ -9,6 +9,7 @@ from importlib import resources
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+from effectlog._base.model import hashed_address
 from effectlog.errors import StoreRefused
 from effectlog.store.protocol import RunFilter
 
@@ -197,7 +198,9 @@ def _conditions(query: RunFilter, before: Place | None) -> Iterator[tuple[Any, .
     """Yield each condition's name followed by its parameter values."""
     for name in ("parent_id", "idempotency_key", "correlation_id", "task", "message", "since", "until"):
         value = getattr(query, name)
-        if value is not None:
+        if name == "correlation_id" and "@" in (value or ""):
+            yield "recipient", value, f" {value.lower()} ", f" {hashed_address(value.lower())} ", value
+        elif value is not None:
             yield name, value
     if query.state is not None:
         yield "state", query.state.value

@@ -327,6 +327,14 @@ idempotency_key = {value};
 -- name: find_runs_where_correlation_id
 correlation_id = {value};
 
+-- name: find_runs_where_recipient
+-- A mail of the outbox lists all its recipients in its correlation id.
+correlation_id IS NOT NULL AND correlation_id IN (
+    SELECT {value} UNION SELECT correlation_id FROM effectlog_runs INDEXED BY effectlog_runs_by_task
+    WHERE task = 'effectlog.outbox'
+      AND (instr(' ' || correlation_id || ' ', {value}) OR instr(' ' || correlation_id || ' ', {value}))
+) AND (task = 'effectlog.outbox' OR correlation_id = {value});
+
 -- name: find_runs_where_parent_id
 parent_id = {value};
 

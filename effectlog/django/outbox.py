@@ -1,0 +1,173 @@
+"""An email backend that stores mail with the caller's transaction, for a worker to send.
+
+Invariant: a mail is sent directly only if it is provably not stored.
+"""
+
+import time
+from contextlib import suppress
+from email.utils import getaddresses
+from secrets import token_hex
+from typing import Any
+
+from django.apps import apps
+from django.db import connection, connections, transaction
+
+from effectlog._base.internals.callers import is_called_from, users_module
+from effectlog._base.internals.of_clients import is_a
+from effectlog._base.model import OUTBOX, hashed_address
+from effectlog._base.printable import shell_word
+from effectlog._base.user_warnings import warn
+from effectlog._base.validation import LONGEST_NAME
+from effectlog._core import context
+from effectlog._tools.operator.workers import known_tasks, workers_of
+from effectlog.django import _anymail, mail
+from effectlog.django._mail_copy import fields_of, message_of, runs_other_code
+from effectlog.django._outbox_task import deliver, options_of
+from effectlog.django.open_transaction import callers_threads, in_transaction
+from effectlog.django.project import get_log, setting, under_test
+from effectlog.errors import ConfigurationError, StoreError, StoreTrouble
+from effectlog.log import PreparedCall
+
+_ALERTS = ("django.utils.log", "django.core.mail.mail_admins")
+"""Their mail may report that the database or the worker is down."""
+_WORKER = "manage.py effectlog_worker" + (f" {__name__}" if apps.ready else "")
+"""A worker imports this module by itself only if Django's set-up does."""
+_LOOK_EVERY, _LOOK_TIMEOUT = 60.0, 2.0
+"""Seconds between two searches for a worker, and how long the caller waits for one."""
+_next_look = 0.0
+
+
+class EmailBackend(mail.EmailBackend):
+    """Stores mail from outside any task, which a worker sends through ``EFFECTLOG["EMAIL_BACKEND"]``.
+
+    A stored mail counts as 1. It is durable on return, or inside ``atomic()`` once that has committed. A mail
+    that can't be stored is sent at once, with a warning. If it stays unknown whether a mail is stored,
+    sending raises StoreError. Within a task, this is ``effectlog.django.mail.EmailBackend``.
+    """
+
+    def open(self) -> None:
+        """Don't connect, or an outage would reach the caller."""
+
+    def _send_outside(self, messages: Any) -> Any:
+        # Some code configures a connection by assignment, as in ``connection.host = ...``.
+        assigned = {name: vars(self)[name] for name in vars(self).keys() & vars(self._plain)}
+        vars(self._plain).update(assigned)
+        in_effect = context.place.get() is not None  # It must learn the outcome of its own mail.
+        if in_effect or under_test() or is_called_from(_ALERTS):
+            return self._plain.send_messages(messages)
+        options = self._new.keywords | assigned
+        return sum(self._take(message, options) for message in messages or () if message.recipients())
+
+    def _take(self, message: Any, options: dict[str, Any]) -> int:
+        try:
+            self._check_options(options)
+            fields = fields_of(message, self._plain)
+            addresses = [address for _, address in getaddresses(list(map(str, message.recipients())))]
+            self._store(call := self._prepare(fields, addresses), fields)
+        except Exception as error:
+            return self._send_unless_stored(message, error)
+        if is_a(self._plain, "anymail.AnymailBaseBackend"):
+            message.anymail_status = _anymail.status_of([(one, None, "queued") for one in addresses])
+        _warn_without_worker(call)
+        return 1
+
+    def _check_options(self, options: dict[str, Any]) -> None:
+        if not apps.is_installed("effectlog.django"):
+            raise ConfigurationError("INSTALLED_APPS lacks 'effectlog.django'")
+        known = options_of(self.alias)
+        for name, value in options.items():
+            is_own = name[0] != "_" and name != "fail_silently" and value not in (None, known.get(name))
+            if is_own and value != getattr(self._new.func(**known), name, None):
+                raise ConfigurationError(
+                    f"its connection has its own {name}, and a worker has only the settings"
+                )
+
+    def _prepare(self, fields: dict[str, Any], addresses: list[str]) -> PreparedCall:
+        key, labels = token_hex(8), [address.lower() for address in addresses]
+        if setting("OPTIONS", {}).get("codec"):  # It may encrypt, but never sees keys and correlation ids.
+            labels = list(map(hashed_address, labels))
+        else:
+            key = f"{labels[0][:1]}*@{labels[0].partition('@')[2]}:{key}"  # A key outlives ``erase``.
+        label = (" ".join(labels) + " ")[:LONGEST_NAME].rpartition(" ")[0].strip()
+        task = deliver.with_options(idempotency_key=key, correlation_id=label or None)
+        arguments = users_module(), self.alias, fields
+        return PreparedCall(
+            get_log(), task, arguments, {}, transaction.on_commit, queries=runs_other_code(self._plain)
+        )
+
+    def _store(self, call: PreparedCall, fields: dict[str, Any]) -> None:
+        if not (found := in_transaction(*callers_threads())):
+            _commit(call)
+            return
+        own = min(found, key=lambda one: (one.alias != "default", one.alias))
+        own.validate_no_broken_transaction()  # Such a mail usually tells of the failure.
+        if own is connections["default"] and not setting("STORE"):
+            try:
+                with transaction.atomic():  # An error must not abort the caller's transaction.
+                    call.within(connection)
+            except StoreError as error:
+                if not error.transient:  # Otherwise only this transaction can't write, as on SQLite.
+                    raise
+            else:
+                return
+
+        def store_mail() -> None:
+            try:
+                _commit(call)
+            except Exception as error:
+                self._send_unless_stored(message_of(fields), error)
+
+        own.on_commit(store_mail, robust=True)
+        # Django drops the callbacks behind one that raises, so mail goes first.
+        own.run_on_commit.sort(key=lambda one: getattr(one[1], "__code__", None) is not store_mail.__code__)
+
+    def _send_unless_stored(self, message: Any, error: Exception) -> int:
+        if isinstance(error, StoreError) and error.reason is StoreTrouble.OUTCOME_UNKNOWN:
+            warn(str(error))
+            if self.fail_silently:
+                return 0
+            raise error
+        cause = str(error)
+        if getattr(error, "limit", None) == "size":
+            cause = "it is too large; raise EFFECTLOG['OPTIONS']['max_value_bytes'] to 4/3 of its size"
+        warn(
+            f"a mail can't be stored, so it is sent at once, without retries and despite any rollback: {cause}"
+        )
+        return self._plain.send_messages([message]) or 0  # For an invalid mail, this raises the usual error.
+
+
+def _commit(call: PreparedCall) -> None:
+    """Store the mail by itself. The error has the reason ``OUTCOME_UNKNOWN`` if the mail may be stored."""
+    try:
+        call.commit()
+    except Exception as error:
+        if _proves_unstored(error):
+            raise
+        try:
+            call.commit()  # Its key finds the run, if the first commit has made it.
+        except Exception:
+            raise StoreError(
+                "a mail may or may not be stored, so it was not sent directly. When the store is back, look "
+                f"for it with: effectlog runs --key {shell_word(call.key)}. The cause: {error}",
+                reason=StoreTrouble.OUTCOME_UNKNOWN,
+            ) from error
+
+
+def _proves_unstored(error: Exception) -> bool:
+    """Whether the store was unavailable, or has refused. After an I/O error, SQLite may recover a commit."""
+    if not isinstance(error, StoreError) or error.reason is StoreTrouble.OUTCOME_UNKNOWN:
+        return False
+    answer = getattr(error.__cause__, "sqlstate", None) or getattr(error.__cause__, "sqlite_errorname", None)
+    return error.transient or (answer is not None and "IOERR" not in answer)
+
+
+def _warn_without_worker(call: PreparedCall) -> None:
+    global _next_look
+    if time.monotonic() < _next_look:
+        return
+    _next_look, service = time.monotonic() + _LOOK_EVERY, call.log.run_service
+    with suppress(StoreError, TimeoutError):
+        workers = service.engine.call(workers_of(service)).result(_LOOK_TIMEOUT)
+        if OUTBOX not in known_tasks(one for one in workers if not one.silent):
+            # Django's default logging would show no log line of ours.
+            warn(f"mail with key {call.key!r} waits for a worker; start '{_WORKER}'")
