@@ -4,7 +4,6 @@ As a script, this executes one attempt of ``statements`` with whichever build is
 """
 
 import asyncio
-import json
 import logging
 import os
 import socket
@@ -14,10 +13,9 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import closing, suppress
 from email import message_from_bytes
 from html import escape
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from smtplib import SMTPDataError
 from uuid import uuid4
 
@@ -35,6 +33,7 @@ from django.http import HttpResponse
 from django.test import Client, override_settings
 from django.urls import path
 from django.utils.log import AdminEmailHandler
+from mail_providers import ACCEPTED, ANN, provider
 
 from effectlog import (
     Applied,
@@ -56,7 +55,6 @@ settings.SECRET_KEY = "for error reports"
 django.setup()
 urlpatterns = [path("", lambda _: HttpResponse(mail("of a view")))]
 bodies = []
-ANN = ["ann@example.com"]
 
 
 def mail(body, **headers):
@@ -361,45 +359,6 @@ def test_an_earlier_build_shares_the_run(log, store, server, recwarn):
 
 
 # --- django-anymail -----------------------------------------------------------------------------------------
-
-ACCEPTED = {
-    "brevo": {"messageId": "7"},
-    "resend": {"id": "7"},
-    "mailjet": {"Messages": [{"Status": "success", "To": [{"Email": ANN[0], "MessageID": 7}]}]},
-    "mailgun": {"id": "7", "message": "Queued. Thank you."},
-    "postmark": {"ErrorCode": 0, "Message": "OK", "MessageID": "7", "To": ANN[0]},
-}
-
-
-@contextmanager
-def provider(name, status=200):
-    """Yield the bodies of the requests. The status None refuses the connection, and 0 hangs up."""
-    requests = []
-
-    class Api(BaseHTTPRequestHandler):
-        def do_POST(self):
-            requests.append(self.rfile.read(int(self.headers["Content-Length"])).decode())
-            if status:
-                self.send_response(status)
-                self.send_header("Content-Type", "application/json")
-                self.end_headers()
-                self.wfile.write(json.dumps(ACCEPTED[name] if status == 200 else {"ErrorCode": 1}).encode())
-
-    with HTTPServer(("127.0.0.1", 0), Api, bind_and_activate=False) as api, ExitStack() as stack:
-        api.server_bind()
-        if status is not None:
-            api.server_activate()
-            threading.Thread(target=api.serve_forever, args=(0.01,)).start()
-            stack.callback(api.shutdown)
-        options = dict.fromkeys(["API_KEY", "SECRET_KEY", "SERVER_TOKEN"], "local")
-        options["API_URL"] = f"http://127.0.0.1:{api.server_port}/"
-        keys = dict.fromkeys(["aws_access_key_id", "aws_secret_access_key", "region_name"], "local")
-        options["CLIENT_PARAMS"] = keys | {"endpoint_url": options["API_URL"]}
-        with override_settings(
-            EFFECTLOG={"EMAIL_BACKEND": f"anymail.backends.{name}.EmailBackend"},
-            ANYMAIL={f"{name.upper()}_{option}": value for option, value in options.items()},
-        ):
-            yield requests
 
 
 def status_of(kind=EmailMessage, **options):

@@ -101,7 +101,7 @@ if django.VERSION >= (5, 1):
 @pytest.mark.parametrize("mailers", [{}, {"default": {"OPTIONS": {"port": 25}}}])
 def test_the_pages_settings_fit_a_tuple_of_apps_and_any_mailers(mailers: dict[str, Any]) -> None:
     given = {"INSTALLED_APPS": ("own",), "MAILERS": mailers}
-    expected = {**mailers.get("default", {}), "BACKEND": "effectlog.django.mail.EmailBackend"}
-    exec(next(code for code in code_blocks(PAGE, "py") if code.startswith("# settings.py")), given)
+    expected = {**mailers.get("default", {}), "BACKEND": "effectlog.django.outbox.EmailBackend"}
+    exec("".join(code for code in code_blocks(PAGE, "py") if code.startswith("# settings.py")), given)
     assert given["INSTALLED_APPS"] == ["own", "effectlog.django", "shop"]
     assert given["MAILERS"] == {"default": expected}

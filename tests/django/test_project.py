@@ -43,7 +43,7 @@ def test_manage_py_test_passes_and_never_opens_the_real_store(project: Project, 
 @pytest.mark.slow
 def test_the_page_s_commands_print_what_it_shows(project: Project) -> None:
     steps = [(code, shown) for code in code_blocks(PAGE, "sh") if (shown := output_after(code, PAGE))]
-    assert len(steps) == 3
+    assert len(steps) == 4
     with closing(Shell(project.folder)) as shell:
         shell.enter("export SETTINGS={}")
         for commands, shown in steps:
@@ -129,6 +129,8 @@ def test_the_worker_refuses_a_bad_option_in_the_words_of_the_command_line(projec
 
 
 def test_the_worker_says_to_name_the_module_of_a_task_outside_tasks_py(project: Project) -> None:
+    settings = project.folder / "site_" / "settings.py"
+    settings.write_text(settings.read_text().replace("django.outbox", "django.mail"))  # It would be a task.
     (project.folder / "shop" / "tasks.py").write_text("fulfil = None")
     (project.folder / "shop" / "services.py").write_text(
         "import effectlog\n@effectlog.durable_task\ndef ship(): ..."

@@ -26,7 +26,7 @@ def snippets(page: str) -> Iterator[tuple[int, str]]:
 
 def output_after(code: str, page: str) -> str:
     """The ``text`` block that directly follows a program, or nothing."""
-    found = re.search(re.escape(code) + r"```\n+```text\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+    found = re.search(rf"```\w*\n{re.escape(code)}```\n+```text\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     return found[1] if found else ""
 
 

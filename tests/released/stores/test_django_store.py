@@ -31,6 +31,12 @@ def test_today_reads_both_and_an_earlier_build_ignores_them(
 
 
 @pytest.mark.slow
+def test_a_mail_that_waits_in_a_stored_outbox_is_found_and_sent_whole(tmp_path: Path) -> None:
+    (tmp_path / "runs.db").write_bytes(gzip.decompress((HERE / "outbox.db.gz").read_bytes()))
+    subprocess.run([sys.executable, HERE / "outbox_app.py", "send"], cwd=tmp_path, check=True)
+
+
+@pytest.mark.slow
 @pytest.mark.history
 def test_what_version_0_2_has_stored_of_a_replicas_row_still_matches(tmp_path: Path) -> None:
     shop = [sys.executable, HERE.parents[1] / "apps/django_replica.py"]

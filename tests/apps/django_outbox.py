@@ -1,0 +1,588 @@
+"""The outbox, with real sockets. ``tests/django/test_mail.py`` runs these in a process of their own."""
+
+import asyncio
+import base64
+import os
+import random
+import re
+import socket
+import sqlite3
+import ssl
+import subprocess
+import sys
+import time
+import warnings
+from contextlib import closing, contextmanager, suppress
+from datetime import datetime
+from email import message_from_bytes
+from email.message import MIMEPart
+from email.mime.multipart import MIMEMultipart
+from email.mime.text import MIMEText
+from urllib.parse import urlsplit
+
+import django
+import pytest
+from aiosmtpd.controller import Controller
+from aiosmtpd.smtp import AuthResult
+from anymail.exceptions import AnymailUnsupportedFeature
+from anymail.message import AnymailMessage, attach_inline_image
+from anymail.signals import post_send
+from asgiref.sync import async_to_sync
+from django.conf import settings
+from django.core.mail import EmailMessage, EmailMultiAlternatives, get_connection, mail_admins, send_mail
+from django.db import connection, transaction
+from django.test import override_settings
+from django.utils import timezone, translation
+from django.utils.log import AdminEmailHandler
+from mail_providers import ACCEPTED, ANN, provider
+
+from effectlog import (
+    Applied,
+    ConfigurationError,
+    EffectLog,
+    EffectLogWarning,
+    JsonCodec,
+    Retry,
+    durable_task,
+    effect,
+)
+from effectlog._core.context import hooks
+from effectlog.django import get_log, project
+from effectlog.ui import asgi
+from effectlog.ui.embedded import answer
+
+SMTP, SHOP = "django.core.mail.backends.smtp.EmailBackend", "shop@example.com"
+STORE = os.environ.get("POSTGRES", "default.db")
+DATABASES = {
+    one: {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{one}.db"} for one in ("default", "other")
+}
+if (url := urlsplit(STORE)).scheme:
+    DATABASES["default"] = {"ENGINE": "django.db.backends.postgresql", "NAME": url.path[1:], "PORT": url.port}
+    DATABASES["default"] |= {"HOST": url.hostname, "USER": url.username, "PASSWORD": url.password}
+settings.configure(
+    INSTALLED_APPS=["effectlog.django"],
+    DATABASES=DATABASES,
+    EMAIL_BACKEND="effectlog.django.outbox.EmailBackend",
+    EMAIL_HOST="127.0.0.1",
+    USE_TZ=True,
+)
+django.setup()
+
+
+class Server:
+    """A recipient's name asks for a refusal or a disconnect. ``busy`` and ``gone`` do so only once."""
+
+    def __init__(self):
+        self.tries, self.sent = [], []
+
+    @property
+    def recipients(self):
+        return [to for envelope in self.sent for to in envelope.rcpt_tos]
+
+    async def handle_RCPT(self, server, _session, envelope, address, _options):
+        first = address not in self.tries
+        self.tries.append(address)
+        if "gone" in address and first:
+            server.transport.abort()
+        if "unknown" in address or ("busy" in address and first):
+            return "550 No such user" if "unknown" in address else "451 Try again"
+        envelope.rcpt_tos.append(address)
+        return "250 OK"
+
+    async def handle_DATA(self, server, _session, envelope):
+        self.sent.append(envelope)
+        if "lost" in envelope.rcpt_tos[0]:
+            server.transport.abort()
+        if "silent" in envelope.rcpt_tos[0]:
+            await asyncio.Event().wait()
+        return "250 OK"
+
+
+@contextmanager
+def listening(**options):
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    options |= {"hostname": "127.0.0.1", "port": port, "server_hostname": "localhost", "ready_timeout": 30}
+    (controller := Controller(box := Server(), **options)).start()
+    with override_settings(EMAIL_PORT=port):
+        box.port = port
+        yield box
+    controller.stop()
+
+
+@pytest.fixture(autouse=True)
+def server():
+    with listening() as box:
+        yield box
+
+
+@pytest.fixture(autouse=True)
+def log(monkeypatch):
+    monkeypatch.setattr(Retry, "delay_after", lambda *_, **__: 0.05)
+    yield (opened := get_log().sync)
+    opened.cancel_runs(state="pending")
+    for doubt in opened.list_doubts():
+        opened.resolve(doubt.run_id, "mail:outbox", Applied(1), by="test")
+    opened.cancel_runs(state="pending")
+    opened.purge(0, keep_keys=0)
+    assert not opened.list_runs()
+
+
+@contextmanager
+def configured(**given):
+    """Give the project another log."""
+    with (
+        EffectLog(given.get("STORE", STORE), **given.get("OPTIONS", {})) as other,
+        override_settings(EFFECTLOG=given),
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        patch.setitem(project.logs, False, other)
+        yield other.sync
+
+
+def until(holds):
+    deadline = time.monotonic() + 60
+    while not holds():
+        assert time.monotonic() < deadline, get_log().sync.list_runs()
+        time.sleep(0.01)
+
+
+def states():
+    return [run.state for run in reversed(get_log().sync.list_runs(values=False))]
+
+
+def work(**options):
+    """Run a worker until nothing is left to do. Return the runs' states, oldest first."""
+    with get_log().sync.worker(**options):
+        until(lambda: set(seen := states()) <= {"succeeded", "failed", "held"} and seen == states())
+    return states()
+
+
+def mail(*to, **options):
+    return send_mail("Hello", "A link", SHOP, list(to) or ANN, **options)
+
+
+def comparable(envelope):
+    content = re.sub(rb"(?m)^(Date|Message-ID):\s+.*\n|={15}\d+==", b"", envelope.content)
+    return envelope.mail_from, envelope.rcpt_tos, content
+
+
+@contextmanager
+def sent_at_once(cause):
+    with pytest.warns(EffectLogWarning, match=f"sent at once.*{cause}") as caught:
+        yield
+    assert {one.filename for one in caught if one.category is EffectLogWarning} == {__file__}
+    assert states() == []
+
+
+# --- The copy -----------------------------------------------------------------------------------------------
+
+
+def rich(kind=EmailMultiAlternatives, **options):
+    message = kind(translation.gettext_lazy("Yes"), "Grüße\n.\n🙂", f"Läden <{SHOP}>", ANN, **options)
+    message.extra_headers = {"List-Unsubscribe": "<mailto:stop@example.com>", "X-Effect-Key": "own"}
+    message.attach_alternative(
+        f'<img src="cid:{attach_inline_image(message, b"GIF89a", "a.gif")}">', "text/html"
+    )
+    message.attach("Übersicht.pdf", bytes(range(256)), "application/pdf")
+    message.attach("list.csv", "ä;ö\r\n", "text/csv")
+    return message
+
+
+def with_copies():
+    return rich(cc=['"Müller, Bo" <bo@bücher.example>'], bcc=["hidden@example.com"], reply_to=[SHOP])
+
+
+def in_latin_1():
+    message = EmailMessage("Grüße " * 30, "<p>Grüße</p>", SHOP, ANN, headers={"From": "other@example.com"})
+    message.encoding, message.content_subtype = "iso-8859-1", "html"
+    return message
+
+
+def with_parts():
+    if django.VERSION >= (6,):
+        (part := MIMEPart()).set_content("Grüße", subtype="calendar", params={"method": "REQUEST"})
+        part.add_alternative("Grüße")
+    else:
+        part = MIMEMultipart("alternative", _subparts=[MIMEText("Grüße", "calendar", "utf-8")])
+    return EmailMessage("Invitation", "", SHOP, ANN, attachments=[part])
+
+
+class Templated(EmailMultiAlternatives):
+    content_subtype, request = "html", object()
+
+
+@pytest.mark.parametrize("build", [with_copies, in_latin_1, with_parts, lambda: rich(Templated)])
+def test_the_server_gets_the_same_bytes_as_from_the_bare_backend(server, build):
+    with translation.override("de"):
+        message = build()
+        assert message.send() == 1
+        assert server.tries == []
+        get_connection(SMTP).send_messages([message])
+    assert work() == ["succeeded"]
+    bare, ours = map(comparable, server.sent)
+    assert ours == bare
+
+
+def test_a_mail_keeps_its_own_id_and_date(server):
+    own = {"Message-ID": "<own@example.com>", "Date": "Thu, 05 Mar 2026 10:00:00 +0100"}
+    EmailMessage("Hello", "", SHOP, ANN, headers=own).send()
+    work()
+    assert own.items() <= set(message_from_bytes(server.sent[0].content).items())
+
+
+class WithLogo(EmailMessage):
+    def message(self, **options):
+        self.attach("logo.gif", b"GIF89a")
+        return super().message(**options)
+
+
+class WithOwnId(EmailMessage):
+    def message(self, **options):
+        (made := super().message(**options)).replace_header("Message-ID", "<own@example.com>")
+        return made
+
+
+class WithArchive(EmailMessage):
+    def recipients(self):
+        return [*super().recipients(), "archive@example.com"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "options", "cause"),
+    [
+        *((kind, {}, kind.__name__) for kind in (WithLogo, WithOwnId, WithArchive)),
+        (EmailMessage, {"attachments": [("a.eml", EmailMessage("Old"), "message/rfc822")]}, "EmailMessage"),
+        (EmailMessage, {"headers": {"X-Tag": "a", "x-tag": "b"}}, "differ only in case"),
+    ],
+)
+def test_a_mail_without_a_faithful_copy_is_sent_at_once_and_unchanged(server, kind, options, cause):
+    with sent_at_once(cause):
+        assert kind("Hello", "", SHOP, ANN, **options).send() == 1
+    get_connection(SMTP).send_messages([kind("Hello", "", SHOP, ANN, **options)])
+    ours, bare = map(comparable, server.sent)
+    assert ours == bare
+
+
+@pytest.mark.parametrize("wrong", [{"subject": "a\nBcc: b@example.com"}, {"bcc": ["a@b, c@d"]}])
+def test_an_invalid_mail_raises_the_bare_backends_error(wrong):
+    with pytest.raises(ValueError, match=r"(?i)header|address") as bare:
+        get_connection(SMTP).send_messages([EmailMessage(to=ANN, **wrong)])
+    with pytest.raises(bare.type, match=re.escape(str(bare.value))):
+        EmailMessage(to=ANN, **wrong).send()
+    assert states() == []
+
+
+def test_the_warning_about_size_names_a_setting_that_helps(monkeypatch):
+    monkeypatch.setitem(hooks.argument_bytes, "effectlog.outbox", 2**20)
+    message = EmailMessage(to=ANN, attachments=[("a.pdf", bytes(2**20))])
+    with sent_at_once("'max_value_bytes'"):
+        message.send()
+    with configured(OPTIONS={"max_value_bytes": 2**21}):
+        message.send()
+    assert states() == ["pending"]
+
+
+# --- django-anymail -----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("name", ["postmark", "mailjet", "resend"])
+def test_a_provider_gets_the_same_request_as_from_the_bare_backend(name):
+    message = rich(AnymailMessage, tags=["reset"], metadata={"user": 7}, esp_extra={"own": {"a": [1]}})
+    message.request = object()
+    if name == "resend":
+        message.send_at = datetime.fromisoformat("2040-01-01T09:00")
+    with provider(name) as requests:
+        with translation.override("de"), timezone.override("Asia/Tokyo"):
+            message.send()
+            assert (requests, message.anymail_status.status) == ([], {"queued"})
+            get_connection(settings.EFFECTLOG["EMAIL_BACKEND"]).send_messages([message])
+        assert work() == ["succeeded"]
+    bare, ours = requests
+    assert ours == bare
+
+
+@pytest.mark.parametrize("name", ACCEPTED)
+def test_a_providers_outage_is_retried_and_its_refusal_waits_for_an_operator(log, name):
+    with provider(name, 429) as requests, log.worker():
+        mail()
+        until(lambda: len(requests) > 1)
+    with provider(name, 400) as requests:
+        assert (work(), len(requests)) == (["failed"], 1)
+    log.retry_runs(state="failed")
+    with provider(name) as requests:
+        assert (work(), len(requests)) == (["succeeded"], 1)
+
+
+def test_what_a_provider_lacks_raises_in_the_caller():
+    with provider("postmark"), pytest.raises(AnymailUnsupportedFeature):
+        AnymailMessage(to=ANN, tags=["a", "b"]).send()
+    assert states() == []
+
+
+def test_a_receiver_gets_the_messages_attributes_and_its_error_sends_no_copy():
+    seen, message = [], EmailMessage(to=ANN)
+
+    def receive(message, status, **_):
+        seen.append((message.order, status.message_id))
+        raise LookupError
+
+    post_send.connect(receive)
+    with provider("resend") as requests:
+        message.order = order = object()
+        with sent_at_once("'order'"), pytest.raises(LookupError):
+            message.send()
+        message.order = 42
+        message.send()
+        assert work() == ["succeeded"]
+    post_send.disconnect(receive)
+    assert (seen, len(requests)) == ([(order, "7"), (42, "7")], 2)
+
+
+# --- Connections and callers --------------------------------------------------------------------------------
+
+
+def test_starttls_waits_for_a_trusted_certificate_and_the_right_password(log, monkeypatch, tmp_path):
+    make = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key -out cert -subj /CN=test -addext"
+    subprocess.run([*make.split(), "subjectAltName=IP:127.0.0.1"], cwd=tmp_path, check=True)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(tmp_path / "cert", tmp_path / "key")
+
+    def log_in(*given):
+        return AuthResult(success=given[-1].password == b"right", handled=False)
+
+    def fails_with(error):
+        with log.worker():
+            until(lambda: error in str(log.list_runs()[0].error))
+
+    with (
+        listening(
+            tls_context=context, require_starttls=True, auth_required=True, authenticator=log_in
+        ) as box,
+        override_settings(EMAIL_USE_TLS=True, EMAIL_HOST_USER="shop", EMAIL_HOST_PASSWORD="wrong"),
+    ):
+        mail(auth_user="shop", auth_password="wrong")
+        assert "wrong" not in str(log.list_runs()[0].args)
+        fails_with("SSLCertVerificationError")
+        monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "cert"))
+        fails_with("SMTPAuthenticationError")
+        settings.EMAIL_HOST_PASSWORD = "right"
+        assert (work(), box.recipients) == (["succeeded"], ANN)
+
+
+def test_a_connection_to_another_server_sends_at_once(server):
+    with listening() as usual:
+        (assigned := get_connection()).port = server.port
+        for own in (get_connection(port=server.port), assigned):
+            with sent_at_once("its own port"):
+                mail(connection=own)
+    assert (usual.tries, server.recipients) == ([], ANN * 2)
+
+
+def test_an_opened_connection_needs_no_server():
+    with socket.socket() as down:
+        down.bind(("127.0.0.1", 0))
+        with override_settings(EMAIL_PORT=down.getsockname()[1]), get_connection() as opened:
+            assert opened.send_messages([EmailMessage(to=ANN), EmailMessage(), EmailMessage(to=ANN)]) == 2
+    assert work() == ["succeeded"] * 2
+
+
+def test_only_alerts_bypass_the_outbox_on_their_way_to_an_admin(server):
+    with override_settings(ADMINS=ANN if django.VERSION >= (6,) else [("Ann", *ANN)]):
+        mail_admins("Down", "")
+        AdminEmailHandler().send_mail("Error", "")
+        mail()
+    assert (server.recipients, states()) == (ANN * 2, ["pending"])
+
+
+@effect(key="own", in_doubt="hold")
+def own_mail():
+    return mail()
+
+
+@durable_task(name="mails")
+def mails():
+    return mail() + own_mail()
+
+
+def test_tasks_and_effects_send_their_own_mail(log, server):
+    assert log.run(mails) == 2
+    assert (server.recipients, [len(run.effects) for run in log.list_runs()]) == (ANN * 2, [2])
+
+
+def test_the_real_backend_must_not_be_ours():
+    with (
+        override_settings(EFFECTLOG={"EMAIL_BACKEND": settings.EMAIL_BACKEND}),
+        pytest.raises(ConfigurationError, match="the backend that sends"),
+    ):
+        mail()
+
+
+# --- Sending ------------------------------------------------------------------------------------------------
+
+
+def test_a_disconnect_before_the_data_leaves_no_doubt(server):
+    mail("gone@example.com")
+    assert (work(), len(server.tries), len(server.sent)) == (["succeeded"], 2, 1)
+
+
+def test_a_silent_server_frees_the_worker(monkeypatch):
+    monkeypatch.setattr("effectlog.django._outbox_task._SMTP_TIMEOUT", 0.2)
+    mail("silent@example.com")
+    assert work() == ["held"]
+
+
+def test_resending_stops_after_three_unanswered_copies(server):
+    with override_settings(EFFECTLOG={"EMAIL_IN_DOUBT": "resend"}):
+        mail("lost@example.com")
+        assert work() == ["held"]
+    assert [one.content for one in server.sent] == [server.sent[0].content] * 3
+
+
+def test_a_deferred_sqlite_transaction_that_cannot_write_still_stores_its_mail(server):
+    with transaction.atomic(), connection.cursor() as cursor:
+        cursor.execute("SELECT count(*) FROM effectlog_runs").fetchall()
+        with closing(sqlite3.connect(STORE, isolation_level=None)) as other:
+            other.execute("CREATE TABLE written_meanwhile (a)")
+        mail()
+    assert (server.tries, states()) == ([], ["pending"])
+
+
+@pytest.mark.parametrize(("using", "given"), [("default", {"STORE": "own.db"}), ("other", {})])
+def test_a_transaction_in_another_database_than_the_store_counts(server, using, given):
+    with configured(**given):
+        with suppress(LookupError), transaction.atomic(using):
+            mail("rolled.back@example.com")
+            raise LookupError
+        with suppress(ZeroDivisionError), transaction.atomic(using):
+            transaction.on_commit(lambda: 1 / 0, using)
+            (message := EmailMessage(to=ANN)).send()
+            message.to[0] = "changed@example.com"
+        assert (server.tries[:], work(), server.recipients) == ([], ["succeeded"], ANN)
+
+
+class Scrambled(JsonCodec):
+    def encode(self, value):
+        return base64.b85encode(super().encode(value))
+
+    def decode(self, data, annotation=None):
+        return super().decode(base64.b85decode(data), annotation)
+
+
+def command(*words):
+    return subprocess.check_output([sys.executable, "-m", "effectlog", *words, "--store", STORE], text=True)
+
+
+def page(path, query=""):
+    app = asgi(get_log(), lambda _, action, __: "ann" if action == "look" else None)
+    return asyncio.run(answer(app, "GET", f"/{path}", path, query, {"Host": "localhost"}, b""))
+
+
+class TestInEachStore:
+    def test_a_savepoints_rollback_discards_only_its_mail(self, server):
+        with transaction.atomic():
+            mail()
+            with suppress(LookupError), transaction.atomic():
+                mail("rolled.back@example.com")
+                raise LookupError
+            assert states() == []
+        assert (work(), server.recipients) == (["succeeded"], ANN)
+
+    def test_mail_from_a_broken_transaction_is_sent_at_once(self, server):
+        with sent_at_once("current transaction"), transaction.atomic():
+            transaction.set_rollback(True)
+            mail()
+        assert server.recipients == ANN
+
+    def test_a_store_that_refuses_leaves_the_callers_transaction_whole(self, server):
+        read_only = "SET LOCAL transaction_read_only = on" if url.scheme else "PRAGMA query_only = on"
+        with sent_at_once(""), closing(connection), transaction.atomic(), connection.cursor() as cursor:
+            cursor.execute(read_only)
+            mail()
+            cursor.execute("SELECT 1")
+        assert server.recipients == ANN
+
+    def test_async_code_stores_mail_and_follows_its_callers_rollback(self, server):
+        async def view(*to):
+            return mail(*to)
+
+        assert asyncio.run(view()) == 1
+        with suppress(LookupError), transaction.atomic():
+            async_to_sync(view)("rolled.back@example.com")
+            raise LookupError
+        assert (server.tries[:], work(), server.recipients) == ([], ["succeeded"], ANN)
+
+    def test_an_invoice_of_5_mb_is_stored(self, server):
+        EmailMessage(
+            "Invoice", "Hello", to=ANN, attachments=[("a.pdf", pdf := random.Random(1).randbytes(5 * 2**20))]
+        ).send()
+        assert work() == ["succeeded"]
+        assert message_from_bytes(server.sent[0].content).get_payload(1).get_payload(decode=True) == pdf
+
+    def test_each_recipient_gets_its_own_retries(self, log, server):
+        mail(*ANN, "busy@example.com", "unknown@example.com")
+        assert work() == ["succeeded", "succeeded", "failed"]
+        assert server.recipients == [*ANN, "busy@example.com"]
+        assert server.sent[0].content == server.sent[1].content
+        assert len(log.erase(correlation_id="unknown@example.com").erased) == 3
+
+    def test_a_reset_does_not_wait_for_a_newsletter(self, server):
+        for _ in range(10):
+            exec("send_mail('News', '', None, ['reader@example.com'])", globals() | {"__name__": "news"})
+        mail()
+        work(concurrency=1)
+        assert server.recipients.index(*ANN) <= 1
+
+    def test_a_missing_worker_is_reported_at_the_callers_line(self, log, monkeypatch):
+        def reports():
+            monkeypatch.setattr("effectlog.django.outbox._next_look", 0.0)
+            with warnings.catch_warnings(record=True, action="always") as caught:
+                mail(), mail()
+            return [one.filename for one in caught if "'manage.py effectlog_worker'" in str(one.message)]
+
+        engine = get_log().run_service.engine
+        assert reports() == [__file__]
+        with log.worker():
+            until(lambda: engine.call(engine.store.workers()).result())
+            assert reports() == []
+        assert reports() == [__file__]
+
+    def test_an_operator_finds_and_erases_a_mail_by_any_recipient(self, log):
+        mail("jimbo@example.com")
+        EmailMessage(body="A link", to=ANN, bcc=["Bo <Bo@Example.com>"]).send()
+        work()
+        run, other = (one.id for one in log.list_runs())
+        listed = command("runs", "--correlation", "BO@example.com")
+        assert (run in listed, other in listed) == (True, False)
+        assert run in str(page("runs", "find=bo@example.com")["headers"])
+        shown = page(f"runs/{run}")["content"]
+        assert (b"seven days" in shown, b"A link" in shown) == (True, False)
+        command("erase", "--correlation", "bo@example.com", "--yes")
+        assert [one.id for one in log.list_runs()] == [other]
+
+    def test_an_address_matches_other_tasks_only_exactly(self, log):
+        mail()
+        log.enqueue(mails.with_options(correlation_id=ANN[0]))
+        assert [len(log.list_runs(correlation_id=one)) for one in (ANN[0], ANN[0].upper())] == [2, 1]
+
+    def test_a_codec_hides_the_recipient_but_not_from_a_search(self, server):
+        with configured(OPTIONS={"codec": Scrambled()}) as log:
+            mail("ann@private.example", *(f"reader{number}@example.com" for number in range(60)))
+            assert (work(), len(server.recipients)) == (["succeeded"], 61)
+            (run,) = log.list_runs(correlation_id="Ann@private.example", values=False)
+        assert "private" not in repr(run)
+
+    def test_an_idle_worker_purges_only_old_mail_that_needs_no_operator(self, log, monkeypatch):
+        assert hooks.retention == {"effectlog.outbox": 7 * 86400}
+        mail()
+        log.cancel_runs(state="pending")
+        log.enqueue(mails)
+        for name in ("ann", "bo", "cy", "unknown", "lost"):
+            mail(f"{name}@example.com")
+        with log.worker():
+            until(lambda: states() == ["cancelled", *["succeeded"] * 4, "failed", "held"])
+        monkeypatch.setitem(hooks.retention, "effectlog.outbox", 0)
+        monkeypatch.setattr("effectlog._core.worker.maintenance.PURGE_BATCH", 2)
+        with log.worker():
+            until(lambda: states() == ["succeeded", "failed", "held"])
+        assert log.list_runs()[-1].task == "mails"
