@@ -22,10 +22,15 @@ _REFUSALS = set(range(400, 500)) - {408, 409}
 def is_refusal(error: BaseException) -> bool:
     """Whether the error proves that the provider has not accepted the mail."""
     if is_a(error, "anymail.AnymailAPIError"):
-        answer = read_answer(error.__cause__ or error)
-        return isinstance(error.__cause__, NOT_SENT) or (answer.status in _REFUSALS and not answer.retries)
+        return is_unaccepted(error.__cause__ or error)
     before = ("run_pre_send", "build_message_payload", "get_request_params")
     return is_a(error, "anymail.AnymailRecipientsRefused") or raised_in(error, "anymail", *before)
+
+
+def is_unaccepted(error: BaseException) -> bool:
+    """Like ``is_refusal``, for the error of an HTTP client."""
+    answer = read_answer(error)
+    return isinstance(error, NOT_SENT) or (answer.status in _REFUSALS and not answer.retries)
 
 
 def _is_invalid(error: BaseException) -> bool:

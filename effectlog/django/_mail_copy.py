@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from copy import copy
 from datetime import date, time, timedelta
 from decimal import Decimal
+from email.header import Header
+from email.headerregistry import Address
 from email.message import Message, MIMEPart
 from email.mime.base import MIMEBase
 from typing import Any
@@ -77,7 +79,7 @@ def _check_addresses(message: Any, backend: Any) -> None:
 
 def _plain(value: Any, name: str) -> Any:
     """Copy a value. The codec would also take a row or an object, which a worker may be unable to load."""
-    if isinstance(value, str | Promise):
+    if isinstance(value, str | Promise | Address | Header):
         return str.__str__(value if isinstance(value, str) else str(value))
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)

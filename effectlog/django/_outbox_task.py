@@ -1,7 +1,10 @@
 """The task by which a worker sends one mail of the outbox."""
 
+import smtplib
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
+from importlib import import_module
 from typing import Any
 
 from django.conf import settings
@@ -9,7 +12,8 @@ from django.core.mail.backends import smtp
 
 from effectlog import Retry, durable_task
 from effectlog._base.contract import Verdict
-from effectlog._base.internals.of_clients import raised_in
+from effectlog._base.error_info import type_name
+from effectlog._base.internals.of_clients import is_a, raised_in
 from effectlog._base.model import OUTBOX, Policy
 from effectlog._base.validation import seconds
 from effectlog._core.context import hooks
@@ -18,14 +22,19 @@ from effectlog.django import _anymail, mail
 from effectlog.django._mail_copy import message_of
 from effectlog.django.project import enqueue, setting
 
+
+class NothingSent(Exception):
+    """The real backend has returned 0 in place of an error."""
+
+
 _KEY = "mail:outbox"
 _MOST_COPIES = 3
 _SMTP_TIMEOUT = 60
 # With ``final=``, an operator's retry would only replay the refusal, even after a quota was raised.
-_FOR_A_DAY = Retry(max_attempts=300, give_up_on=(REFUSED_SMTP, _anymail.INVALID))
+_FOR_A_DAY = Retry(max_attempts=300, give_up_on=(REFUSED_SMTP, _anymail.INVALID, NothingSent))
 
 hooks.argument_bytes[OUTBOX] = 32 * 2**20  # In base64, as in a mail. Few servers take more.
-hooks.retention[OUTBOX] = seconds(setting("EMAIL_RETENTION", timedelta(7)), "EFFECTLOG['EMAIL_RETENTION']")
+hooks.retention[OUTBOX] = seconds(setting("EMAIL_RETENTION", timedelta(7)), "EFFECTLOG(EMAIL_RETENTION")
 
 
 @durable_task(name=OUTBOX, retry=_FOR_A_DAY, concurrency=4, fair_key="{origin}")
@@ -45,7 +54,9 @@ def deliver(origin: str, mailer: str | None, message: dict[str, Any], only: list
 
 def options_of(mailer: str | None) -> dict[str, Any]:
     """Return the options that a worker gives the real backend. Django 6.1 has them in ``MAILERS``."""
-    return {} if mailer is None else {"alias": mailer, **settings.MAILERS[mailer].get("OPTIONS", {})}
+    options = {} if mailer is None else {"alias": mailer, **settings.MAILERS[mailer].get("OPTIONS", {})}
+    options.pop("fail_silently", None)  # An error decides between a retry and a doubt.
+    return options
 
 
 class _StoredMail(mail.Mail):
@@ -53,26 +64,44 @@ class _StoredMail(mail.Mail):
         self, origin: str, mailer: str | None, fields: dict[str, Any], only: list[str] | None
     ) -> None:
         super().__init__(message_of(fields), mail.real_backend()(**options_of(mailer)))
-        self.origin, self.mailer, self.fields, self.options = origin, mailer, fields, {"final": ()}
+        self.origin, self.mailer, self.fields, self.only = origin, mailer, fields, only
+        self.options["final"] = ()
         self.refused: dict[str, object] = {}
-        if only is not None:
-            self.message.recipients = only.copy
+        self.stamps &= not (self.anymail and fields.get("send_at"))  # Our Date would be too early.
+        self.is_ses = is_a(self.backend, "django_ses.SESBackend")
+        if self.is_ses:  # boto3 resends after a lost response.
+            once = import_module("botocore.config").Config(retries={"total_max_attempts": 1})
+            own = vars(self.backend)
+            own["_config"] = (own.get("_config") or once).merge(once)
         if isinstance(self.backend, smtp.EmailBackend) and self.backend.timeout is None:
             self.backend.timeout = _SMTP_TIMEOUT  # A few silent connections would stop all mail.
         if (record := self.attempt.journal.get(_KEY)) and record.open_requests >= _MOST_COPIES:
             self.options["policy"] = Policy.HOLD  # Under "resend", every retry could deliver a copy.
 
-    def send(self) -> int:
-        count = self._call_effect(_KEY, "")
-        if self.receiver_error is not None:
-            raise self.receiver_error  # The attempt records it, and the next one replays the mail.
-        return count
+    def _send_with_key(self) -> int:
+        return self._call_effect(_KEY, "")
 
     def _connect(self) -> None:
         super()._connect()
-        if type(self.backend) is smtp.EmailBackend and (server := self.backend.connection):
-            send = server.sendmail  # Django drops its result.
-            vars(server)["sendmail"] = lambda *given: self.refused.update(send(*given))
+        server = vars(self.backend).get("connection")  # One on the class would be shared with other mails.
+        if isinstance(server, smtplib.SMTP):
+            vars(server)["sendmail"] = partial(self._sendmail, server)
+        elif self.only is not None and self.connect_error is None:
+            self.connect_error = NothingSent("some recipients have this mail, and only SMTP can omit them")
+
+    def _sendmail(self, server: Any, from_addr: str, to_addrs: Any, *more: Any, **options: Any) -> Any:
+        """Note the refused recipients, which Django drops."""
+        if self.only is not None:
+            to_addrs = [one for one in self.only if one in to_addrs]
+        self.refused |= (refused := type(server).sendmail(server, from_addr, to_addrs, *more, **options))
+        return refused
+
+    def _count(self, result: Any) -> int:
+        if result == 0:
+            raise NothingSent(
+                f"{type_name(type(self.backend))} has sent nothing; look for the cause in its log"
+            )
+        return 1  # Many a project's own backend returns None.
 
     def _request(self, key: str) -> int:
         count = super()._request(key)
@@ -85,6 +114,7 @@ class _StoredMail(mail.Mail):
         return count
 
     def _classify(self, error: BaseException) -> Verdict:
-        if type(self.backend) is smtp.EmailBackend and raised_in(error, "smtplib", "mail", "rcpt"):
-            return Verdict.NOT_APPLIED  # A server that goes down before DATA has nothing to deliver.
+        before_data = type(self.backend) is smtp.EmailBackend and raised_in(error, "smtplib", "mail", "rcpt")
+        if before_data or isinstance(error, NothingSent) or (self.is_ses and _anymail.is_unaccepted(error)):
+            return Verdict.NOT_APPLIED
         return super()._classify(error)

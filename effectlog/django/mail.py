@@ -120,15 +120,18 @@ class Mail:
         self.receiver_error: Exception | None = None
 
     def send(self) -> int:
-        message = self.message
-        name = str(self.headers.pop("x-effect-key")[1]) if "x-effect-key" in self.headers else None
-        identity = tuple(map(str, (message.subject, *sorted(message.recipients()))))
-        count = with_mail_key(
-            self.attempt, name, identity, _digest(message), self._call_effect, warns=not self.is_report
-        )
+        count = self._send_with_key()
         if self.receiver_error is not None:
             raise self.receiver_error
         return count
+
+    def _send_with_key(self) -> int:
+        message = self.message
+        name = str(self.headers.pop("x-effect-key")[1]) if "x-effect-key" in self.headers else None
+        identity = tuple(map(str, (message.subject, *sorted(message.recipients()))))
+        return with_mail_key(
+            self.attempt, name, identity, _digest(message), self._call_effect, warns=not self.is_report
+        )
 
     def _call_effect(self, key: str, body: str) -> int:
         message, attempt, policy = self.message, self.attempt, setting("EMAIL_IN_DOUBT", "hold")
@@ -189,7 +192,7 @@ class Mail:
             self.headers.setdefault("date", ("Date", stamp(Message())["Date"]))
         (sent := copy(self.message)).extra_headers = dict(self.headers.values())
         if not self.anymail:
-            return int(self.backend.send_messages([sent]))
+            return self._count(self.backend.send_messages([sent]))
         sent.anymail_status = None
         try:
             count = int(self.backend.send_messages([sent]))
@@ -202,6 +205,9 @@ class Mail:
         if sent.anymail_status is not None:
             _anymail.keep_status(self.attempt, key, sent.anymail_status)
         return count
+
+    def _count(self, result: Any) -> int:
+        return int(result)
 
     def _classify(self, error: BaseException) -> Verdict:
         # Django's own backends raise ValueError only before they send, as for an invalid address.

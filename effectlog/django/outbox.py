@@ -4,8 +4,8 @@ Invariant: a mail is sent directly only if it is provably not stored.
 """
 
 import time
-from contextlib import suppress
-from email.utils import getaddresses
+from contextlib import nullcontext, suppress
+from email.utils import parseaddr
 from secrets import token_hex
 from typing import Any
 
@@ -30,6 +30,8 @@ from effectlog.log import PreparedCall
 
 _ALERTS = ("django.utils.log", "django.core.mail.mail_admins")
 """Their mail may report that the database or the worker is down."""
+_FOR_CALLERS = ("fail_silently", "timeout")
+"""The options of a connection that don't change its mail."""
 _WORKER = "manage.py effectlog_worker" + (f" {__name__}" if apps.ready else "")
 """A worker imports this module by itself only if Django's set-up does."""
 _LOOK_EVERY, _LOOK_TIMEOUT = 60.0, 2.0
@@ -44,6 +46,10 @@ class EmailBackend(mail.EmailBackend):
     that can't be stored is sent at once, with a warning. If it stays unknown whether a mail is stored,
     sending raises StoreError. Within a task, this is ``effectlog.django.mail.EmailBackend``.
     """
+
+    def __getattr__(self, name: str) -> Any:
+        """Return the real backend's attribute, such as ``host``."""
+        return getattr(object.__getattribute__(self, "_plain"), name)
 
     def open(self) -> None:
         """Don't connect, or an outage would reach the caller."""
@@ -62,7 +68,7 @@ class EmailBackend(mail.EmailBackend):
         try:
             self._check_options(options)
             fields = fields_of(message, self._plain)
-            addresses = [address for _, address in getaddresses(list(map(str, message.recipients())))]
+            addresses = [parseaddr(str(one))[1] or str(one) for one in message.recipients()]
             self._store(call := self._prepare(fields, addresses), fields)
         except Exception as error:
             return self._send_unless_stored(message, error)
@@ -76,7 +82,7 @@ class EmailBackend(mail.EmailBackend):
             raise ConfigurationError("INSTALLED_APPS lacks 'effectlog.django'")
         known = options_of(self.alias)
         for name, value in options.items():
-            is_own = name[0] != "_" and name != "fail_silently" and value not in (None, known.get(name))
+            is_own = name[0] != "_" and name not in _FOR_CALLERS and value not in (None, known.get(name))
             if is_own and value != getattr(self._new.func(**known), name, None):
                 raise ConfigurationError(
                     f"its connection has its own {name}, and a worker has only the settings"
@@ -100,10 +106,13 @@ class EmailBackend(mail.EmailBackend):
             _commit(call)
             return
         own = min(found, key=lambda one: (one.alias != "default", one.alias))
-        own.validate_no_broken_transaction()  # Such a mail usually tells of the failure.
+        if own.needs_rollback:  # Such a mail usually tells of the failure.
+            raise ConfigurationError("its transaction is already marked for rollback")
         if own is connections["default"] and not setting("STORE"):
+            # An error must not abort the caller's transaction. But SQLite would commit a lone savepoint.
+            has_begun = getattr(own.connection, "in_transaction", True)
             try:
-                with transaction.atomic():  # An error must not abort the caller's transaction.
+                with transaction.atomic() if has_begun else nullcontext():
                     call.within(connection)
             except StoreError as error:
                 if not error.transient:  # Otherwise only this transaction can't write, as on SQLite.
@@ -127,13 +136,17 @@ class EmailBackend(mail.EmailBackend):
             if self.fail_silently:
                 return 0
             raise error
-        cause = str(error)
+        cause = str(error) or repr(error)
         if getattr(error, "limit", None) == "size":
             cause = "it is too large; raise EFFECTLOG['OPTIONS']['max_value_bytes'] to 4/3 of its size"
-        warn(
-            f"a mail can't be stored, so it is sent at once, without retries and despite any rollback: {cause}"
-        )
-        return self._plain.send_messages([message]) or 0  # For an invalid mail, this raises the usual error.
+        try:
+            return self._plain.send_messages([message]) or 0
+        except type(error):
+            cause = ""  # The mail is invalid, as the real backend's error says.
+            raise
+        finally:
+            if cause:
+                warn(f"a mail can't be stored, so it is sent at once, with no retry or rollback: {cause}")
 
 
 def _commit(call: PreparedCall) -> None:

@@ -30,6 +30,7 @@ from anymail.signals import post_send
 from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.core.mail import EmailMessage, EmailMultiAlternatives, get_connection, mail_admins, send_mail
+from django.core.mail.backends import smtp
 from django.db import connection, transaction
 from django.test import override_settings
 from django.utils import timezone, translation
@@ -265,12 +266,12 @@ def test_a_mail_without_a_faithful_copy_is_sent_at_once_and_unchanged(server, ki
 
 
 @pytest.mark.parametrize("wrong", [{"subject": "a\nBcc: b@example.com"}, {"bcc": ["a@b, c@d"]}])
-def test_an_invalid_mail_raises_the_bare_backends_error(wrong):
+def test_an_invalid_mail_raises_the_bare_backends_error(recwarn, wrong):
     with pytest.raises(ValueError, match=r"(?i)header|address") as bare:
         get_connection(SMTP).send_messages([EmailMessage(to=ANN, **wrong)])
     with pytest.raises(bare.type, match=re.escape(str(bare.value))):
         EmailMessage(to=ANN, **wrong).send()
-    assert states() == []
+    assert (states(), [one for one in recwarn if one.category is EffectLogWarning]) == ([], [])
 
 
 def test_the_warning_about_size_names_a_setting_that_helps(monkeypatch):
@@ -382,7 +383,8 @@ def test_a_connection_to_another_server_sends_at_once(server):
 def test_an_opened_connection_needs_no_server():
     with socket.socket() as down:
         down.bind(("127.0.0.1", 0))
-        with override_settings(EMAIL_PORT=down.getsockname()[1]), get_connection() as opened:
+        with override_settings(EMAIL_PORT=down.getsockname()[1]), get_connection(timeout=1) as opened:
+            assert opened.host == "127.0.0.1"
             assert opened.send_messages([EmailMessage(to=ANN), EmailMessage(), EmailMessage(to=ANN)]) == 2
     assert work() == ["succeeded"] * 2
 
@@ -424,6 +426,62 @@ def test_the_real_backend_must_not_be_ours():
 def test_a_disconnect_before_the_data_leaves_no_doubt(server):
     mail("gone@example.com")
     assert (work(), len(server.tries), len(server.sent)) == (["succeeded"], 2, 1)
+
+
+class Own(smtp.EmailBackend):
+    is_on = True
+
+    def send_messages(self, messages):
+        if not self.is_on:
+            return 0
+        super().send_messages(messages)
+        return None
+
+
+def test_a_backends_0_is_a_dead_letter_and_its_none_is_a_success(log, server, monkeypatch):
+    with override_settings(EFFECTLOG={"EMAIL_BACKEND": f"{__name__}.Own"}):
+        monkeypatch.setattr(Own, "is_on", False)
+        mail(*ANN, "busy@example.com")
+        assert work() == ["failed"]
+        monkeypatch.setattr(Own, "is_on", True)
+        log.retry_runs(state="failed")
+        assert (work(), server.recipients) == (["succeeded"] * 2, [*ANN, "busy@example.com"])
+
+
+def test_a_change_of_provider_sends_no_copy_to_those_who_have_the_mail(log):
+    mail(*ANN, "unknown@example.com")
+    work()
+    log.retry_runs(state="failed")
+    with provider("resend") as requests:
+        assert (work(), requests) == (["succeeded", "failed"], [])
+
+
+def test_django_ses_is_retried_in_an_outage_but_not_after_a_lost_answer(log):
+    @contextmanager
+    def ses(status):
+        keys = {f"AWS_SES_{name}": "local" for name in ("ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "REGION_NAME")}
+        with provider("ses", status) as requests, override_settings(AWS_SES_AUTO_THROTTLE=None, **keys):
+            settings.AWS_SES_REGION_ENDPOINT_URL = settings.ANYMAIL["SES_API_URL"]
+            settings.USE_SES_V2, settings.EFFECTLOG = True, {"EMAIL_BACKEND": "django_ses.SESBackend"}
+            yield requests
+
+    with ses(None), log.worker():
+        mail()
+        until(lambda: log.list_runs()[0].error)
+    with ses(429) as requests, log.worker():
+        until(lambda: requests)
+    with ses(0) as requests:
+        assert (work(), len(requests)) == (["held"], 1)
+
+
+if django.VERSION >= (6, 1):
+
+    def test_a_worker_uses_the_mailers_options_but_is_never_silent(server):
+        with listening() as other:
+            options = {"host": "127.0.0.1", "port": other.port, "fail_silently": True}
+            with override_settings(MAILERS={"news": {"BACKEND": settings.EMAIL_BACKEND, "OPTIONS": options}}):
+                mail("busy@example.com", using="news")
+                assert (work(), server.tries, len(other.sent)) == (["succeeded"], [], 1)
 
 
 def test_a_silent_server_frees_the_worker(monkeypatch):
@@ -488,14 +546,23 @@ class TestInEachStore:
             assert states() == []
         assert (work(), server.recipients) == (["succeeded"], ANN)
 
+    def test_a_manual_transaction_counts(self, server):
+        with closing(connection):
+            transaction.set_autocommit(False)
+            mail("rolled.back@example.com")
+            transaction.rollback()
+            mail()
+            transaction.commit()
+        assert (work(), server.recipients) == (["succeeded"], ANN)
+
     def test_mail_from_a_broken_transaction_is_sent_at_once(self, server):
-        with sent_at_once("current transaction"), transaction.atomic():
+        with sent_at_once("marked for rollback"), transaction.atomic():
             transaction.set_rollback(True)
             mail()
         assert server.recipients == ANN
 
     def test_a_store_that_refuses_leaves_the_callers_transaction_whole(self, server):
-        read_only = "SET LOCAL transaction_read_only = on" if url.scheme else "PRAGMA query_only = on"
+        read_only = "SET LOCAL ROLE pg_read_all_data" if url.scheme else "PRAGMA query_only = on"
         with sent_at_once(""), closing(connection), transaction.atomic(), connection.cursor() as cursor:
             cursor.execute(read_only)
             mail()
@@ -552,7 +619,7 @@ class TestInEachStore:
         EmailMessage(body="A link", to=ANN, bcc=["Bo <Bo@Example.com>"]).send()
         work()
         run, other = (one.id for one in log.list_runs())
-        listed = command("runs", "--correlation", "BO@example.com")
+        listed = command("runs", "--correlation", "Bo <BO@example.com>")
         assert (run in listed, other in listed) == (True, False)
         assert run in str(page("runs", "find=bo@example.com")["headers"])
         shown = page(f"runs/{run}")["content"]

@@ -51,7 +51,7 @@ def test_the_page_s_commands_print_what_it_shows(project: Project) -> None:
             assert is_shown(output, shown), output
             if commands.endswith("&\n"):
                 shell.enter("kill $!; wait")
-    assert shell.transcript.count("charging 1999") == shell.transcript.count("Subject:") == 1
+    assert shell.transcript.count("charging 1999") == shell.transcript.count("Subject: Receipt") == 1
 
 
 @pytest.mark.slow

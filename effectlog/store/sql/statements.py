@@ -199,7 +199,8 @@ def _conditions(query: RunFilter, before: Place | None) -> Iterator[tuple[Any, .
     for name in ("parent_id", "idempotency_key", "correlation_id", "task", "message", "since", "until"):
         value = getattr(query, name)
         if name == "correlation_id" and "@" in (value or ""):
-            yield "recipient", value, f" {value.lower()} ", f" {hashed_address(value.lower())} ", value
+            address = value.lower().rpartition("<")[2].removesuffix(">").removeprefix("mailto:")
+            yield "recipient", value, f" {address} ", f" {hashed_address(address)} ", value
         elif value is not None:
             yield name, value
     if query.state is not None:
