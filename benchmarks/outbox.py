@@ -199,7 +199,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--store", choices=("sqlite", "postgres", "both"), default="sqlite")
     parser.add_argument("--mails", type=int, default=2000)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--starttls", action="store_true", help="needs openssl, and aiosmtpd 1.4.3 or newer")
+    parser.add_argument("--starttls", action="store_true", help="needs openssl")
     options = parser.parse_args(arguments)
     with tempfile.TemporaryDirectory() as folder, server(options.store) as url:
         if options.starttls:

@@ -30,6 +30,8 @@ class NothingSent(Exception):
 _KEY = "mail:outbox"
 _MOST_COPIES = 3
 _SMTP_TIMEOUT = 60
+_tls_contexts: dict[str | None, Any] = {}
+"""For each mailer. A new context loads the system's certificates, which costs more than sending a mail."""
 # With ``final=``, an operator's retry would only replay the refusal, even after a quota was raised.
 _FOR_A_DAY = Retry(max_attempts=300, give_up_on=(REFUSED_SMTP, _anymail.INVALID, NothingSent))
 
@@ -82,7 +84,13 @@ class _StoredMail(mail.Mail):
         return self._call_effect(_KEY, "")
 
     def _connect(self) -> None:
+        # A client certificate may be renewed at any time, and new authorities may cure a failure.
+        shares = type(self.backend) is smtp.EmailBackend and not self.backend.ssl_certfile
+        if shares and (known := _tls_contexts.get(self.mailer)):
+            vars(self.backend)["ssl_context"] = known
         super()._connect()
+        if shares:
+            _tls_contexts[self.mailer] = None if self.connect_error else vars(self.backend).get("ssl_context")
         server = vars(self.backend).get("connection")  # One on the class would be shared with other mails.
         if isinstance(server, smtplib.SMTP):
             vars(server)["sendmail"] = partial(self._sendmail, server)

@@ -10,6 +10,7 @@ from secrets import token_hex
 from typing import Any
 
 from django.apps import apps
+from django.core import checks
 from django.db import connection, connections, transaction
 
 from effectlog._base.internals.callers import is_called_from, users_module
@@ -136,17 +137,18 @@ class EmailBackend(mail.EmailBackend):
             if self.fail_silently:
                 return 0
             raise error
-        cause = str(error) or repr(error)
+        cause = str(error)
         if getattr(error, "limit", None) == "size":
             cause = "it is too large; raise EFFECTLOG['OPTIONS']['max_value_bytes'] to 4/3 of its size"
+        problem = f"a mail can't be stored, so it is sent at once, with no retry or rollback: {cause}"
         try:
-            return self._plain.send_messages([message]) or 0
-        except type(error):
-            cause = ""  # The mail is invalid, as the real backend's error says.
+            count: int = self._plain.send_messages([message]) or 0
+        except Exception as failure:
+            if type(failure) is not type(error):  # Otherwise the mail is invalid, as this error says.
+                warn(f"{problem}. That has failed too, with {type(failure).__name__}")
             raise
-        finally:
-            if cause:
-                warn(f"a mail can't be stored, so it is sent at once, with no retry or rollback: {cause}")
+        warn(problem)
+        return count
 
 
 def _commit(call: PreparedCall) -> None:
@@ -172,6 +174,20 @@ def _proves_unstored(error: Exception) -> bool:
         return False
     answer = getattr(error.__cause__, "sqlstate", None) or getattr(error.__cause__, "sqlite_errorname", None)
     return error.transient or (answer is not None and "IOERR" not in answer)
+
+
+@checks.register()
+def _check_sqlite(**_: Any) -> list[checks.Warning]:
+    """A worker writes after each mail, so even a project with one user now has a second writer."""
+    mode = connection.settings_dict["OPTIONS"].get("transaction_mode") or "DEFERRED"
+    if connection.vendor != "sqlite" or setting("STORE") or mode.upper() != "DEFERRED":
+        return []
+    problem = "While the outbox's worker writes to SQLite, atomic() can fail with 'database is locked'."
+    cure = (
+        "Put 'transaction_mode': 'IMMEDIATE' into the database's OPTIONS. Before Django 5.1, name another "
+        "file in EFFECTLOG['STORE'] instead."
+    )
+    return [checks.Warning(problem, cure, id="effectlog.W001")]
 
 
 def _warn_without_worker(call: PreparedCall) -> None:

@@ -29,6 +29,7 @@ from anymail.message import AnymailMessage, attach_inline_image
 from anymail.signals import post_send
 from asgiref.sync import async_to_sync
 from django.conf import settings
+from django.core.checks import run_checks
 from django.core.mail import EmailMessage, EmailMultiAlternatives, get_connection, mail_admins, send_mail
 from django.core.mail.backends import smtp
 from django.db import connection, transaction
@@ -265,6 +266,11 @@ def test_a_mail_without_a_faithful_copy_is_sent_at_once_and_unchanged(server, ki
     assert ours == bare
 
 
+def test_the_warning_says_if_sending_at_once_has_failed():
+    with sent_at_once("failed too"), pytest.raises(OSError, match="No such user"):
+        WithLogo(to=["unknown@example.com"]).send()
+
+
 @pytest.mark.parametrize("wrong", [{"subject": "a\nBcc: b@example.com"}, {"bcc": ["a@b, c@d"]}])
 def test_an_invalid_mail_raises_the_bare_backends_error(recwarn, wrong):
     with pytest.raises(ValueError, match=r"(?i)header|address") as bare:
@@ -301,6 +307,14 @@ def test_a_provider_gets_the_same_request_as_from_the_bare_backend(name):
         assert work() == ["succeeded"]
     bare, ours = requests
     assert ours == bare
+
+
+def test_a_scheduled_mail_gets_its_date_from_the_provider():
+    with provider("mailgun") as requests:
+        for at in (None, 2_000_000_000):
+            AnymailMessage(to=ANN, **{"send_at": at} if at else {}).send()
+            work()
+    assert ["Date" in one for one in requests] == [True, False]
 
 
 @pytest.mark.parametrize("name", ACCEPTED)
@@ -369,6 +383,9 @@ def test_starttls_waits_for_a_trusted_certificate_and_the_right_password(log, mo
         fails_with("SMTPAuthenticationError")
         settings.EMAIL_HOST_PASSWORD = "right"
         assert (work(), box.recipients) == (["succeeded"], ANN)
+        monkeypatch.delenv("SSL_CERT_FILE")  # The next mail doesn't load the certificates again.
+        mail()
+        assert work() == ["succeeded"] * 2
 
 
 def test_a_connection_to_another_server_sends_at_once(server):
@@ -497,6 +514,14 @@ def test_resending_stops_after_three_unanswered_copies(server):
     assert [one.content for one in server.sent] == [server.sent[0].content] * 3
 
 
+def test_a_check_warns_of_deferred_transactions_in_the_stores_file(monkeypatch):
+    assert [one.id for one in run_checks()] == ["effectlog.W001"]
+    with override_settings(EFFECTLOG={"STORE": "own.db"}):
+        assert run_checks() == []
+    monkeypatch.setitem(connection.settings_dict["OPTIONS"], "transaction_mode", "immediate")
+    assert run_checks() == []
+
+
 def test_a_deferred_sqlite_transaction_that_cannot_write_still_stores_its_mail(server):
     with transaction.atomic(), connection.cursor() as cursor:
         cursor.execute("SELECT count(*) FROM effectlog_runs").fetchall()
@@ -607,6 +632,7 @@ class TestInEachStore:
                 mail(), mail()
             return [one.filename for one in caught if "'manage.py effectlog_worker'" in str(one.message)]
 
+        monkeypatch.setattr("effectlog.django.outbox._LOOK_TIMEOUT", 60)
         engine = get_log().run_service.engine
         assert reports() == [__file__]
         with log.worker():
