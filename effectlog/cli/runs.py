@@ -56,7 +56,7 @@ _FILTERS = {
     "state": ("--state", "S", "Only runs in this state."),
     "task": ("--task", "T", "Only runs of this task (its stored name)."),
     "idempotency_key": ("--key", "K", "Only runs with this key, of any task."),
-    "correlation_id": ("--correlation", "ID", "Only runs with this correlation id."),
+    "correlation_id": ("--correlation", "ID", "Only runs with this correlation id, or mail to this address."),
     "parent_id": ("--parent", "RUN", "Only child runs of this run."),
     "error": ("--error", "TYPE", "Only runs with an error of this type (dotted path or class name)."),
     "message": ("--message", "TEXT", "Only runs with this error message, ignoring numbers and ids."),

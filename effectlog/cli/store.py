@@ -131,7 +131,9 @@ async def _loss(log: RunService, age: timedelta, states: tuple[RunState, ...]) -
 @command
 @click.argument("run_ids", metavar="[RUN]…", nargs=-1)
 @run_options
-@click.option("--correlation", metavar="ID", help="Erase the runs that have this correlation id.")
+@click.option(
+    "--correlation", metavar="ID", help="Erase runs with this correlation id, or mail to this address."
+)
 @keep_keys_option("for ever")
 @click.option("--yes", is_flag=True, help="Delete the runs. Without it, they are only listed.")
 def erase(

@@ -1,9 +1,14 @@
 """Mail through real sockets. The cases are in ``django_mails`` and ``django_outbox``."""
 
+import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from django_project import Project, read_until
 from support.mail_checks import CHECKS, check
+
+from effectlog import EffectLog, RunNotFound
 
 
 @pytest.mark.slow
@@ -19,3 +24,33 @@ def test_the_outbox_delivers_what_the_bare_backend_would(tmp_path: Path) -> None
 @pytest.mark.slow
 def test_the_outbox_stores_finds_and_purges_on_postgres(tmp_path: Path, postgres_database: str) -> None:
     check(tmp_path, "TestInEachStore", CHECKS.with_name("django_outbox.py"), POSTGRES=postgres_database)
+
+
+SEND = "from django.core.mail import send_mail; send_mail('Welcome', '', None, ['ann@example.com'])"
+
+
+@pytest.mark.slow
+def test_after_switching_back_a_worker_that_names_the_outbox_sends_and_purges_the_rest(
+    project: Project,
+) -> None:
+    assert "Subject:" not in project.run("manage.py", "shell", "-c", SEND)
+    settings = project.folder / "site_" / "settings.py"
+    earlier = settings.read_text().replace("effectlog.django.outbox", "django.core.mail.backends.dummy")
+    settings.write_text(f"{earlier}EFFECTLOG['EMAIL_RETENTION'] = 0")
+    command = "manage.py", "effectlog_worker", "effectlog.django.outbox"
+    with EffectLog(project.store) as log:
+        (run,) = log.sync.list_runs()
+        with project.started(*command) as worker, suppress(RunNotFound):  # Its first purge may come late.
+            read_until(worker, "Subject: Welcome")
+            log.sync.get_run(run.id).result(60)
+        with project.started(*command):
+            while log.sync.list_runs():
+                time.sleep(0.05)
+
+
+@pytest.mark.slow
+def test_without_the_app_the_outbox_sends_at_once_and_says_why(project: Project) -> None:
+    project.settings["INSTALLED_APPS"] = []
+    output = project.run("manage.py", "shell", "-c", SEND)
+    assert "Subject: Welcome" in output
+    assert "INSTALLED_APPS lacks 'effectlog.django'" in output

@@ -124,7 +124,8 @@ class RunFilters(TypedDict, total=False):
     ``correlation_id`` and ``parent_id`` match exactly. ``error`` is an exception class, its path
     (``"shop.CardDeclined"``) or its bare name. ``message`` matches the error message, ignoring numbers and
     ids. ``since`` (inclusive) and ``until`` (exclusive) bound the creation time; each is a timezone-aware
-    datetime or a timedelta before now.
+    datetime or a timedelta before now. An address as ``correlation_id`` also finds its mail in Django's
+    outbox.
     """
 
     state: RunState | str | None
