@@ -67,6 +67,7 @@ settings.configure(
     EMAIL_BACKEND="effectlog.django.outbox.EmailBackend",
     EMAIL_HOST="127.0.0.1",
     USE_TZ=True,
+    SECRET_KEY="for error reports",
 )
 django.setup()
 
@@ -298,6 +299,7 @@ def test_a_provider_gets_the_same_request_as_from_the_bare_backend(name):
     message = rich(AnymailMessage, tags=["reset"], metadata={"user": 7}, esp_extra={"own": {"a": [1]}})
     message.request = object()
     if name == "resend":
+        del message.attachments[0]  # anymail 13 refuses its inline images.
         message.send_at = datetime.fromisoformat("2040-01-01T09:00")
     with provider(name) as requests:
         with translation.override("de"), timezone.override("Asia/Tokyo"):
