@@ -853,8 +853,8 @@ correlation_id = {value}::text;
 -- A mail of the outbox lists all its recipients in its correlation id.
 correlation_id = ANY(ARRAY(
     SELECT {value}::text UNION SELECT correlation_id FROM {schema}.runs
-    WHERE task = 'effectlog.outbox' AND (strpos(' ' || correlation_id || ' ', {value}::text) > 0
-                                      OR strpos(' ' || correlation_id || ' ', {value}::text) > 0)
+    WHERE task = 'effectlog.outbox' AND (pg_catalog.strpos(' ' || correlation_id || ' ', {value}::text) > 0
+                                      OR pg_catalog.strpos(' ' || correlation_id || ' ', {value}::text) > 0)
 )) AND (task = 'effectlog.outbox' OR correlation_id = {value}::text);
 
 -- name: find_runs_where_parent_id
