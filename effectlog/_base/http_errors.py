@@ -8,11 +8,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from effectlog._base.internals.of_clients import is_a
+
 _STATUS_FIELDS: Final = ("status_code", "http_status", "status", "code")
 
 
 def status_of(error: BaseException) -> int | None:
     """Return the HTTP status of the response attached to an exception."""
+    if is_a(error, "aiosmtplib.SMTPException"):
+        return None  # Its ``code`` is an SMTP reply, in which 5xx is a refusal.
     response = attribute(error, "response")
     owners = (response, error)
     candidates = [attribute(owner, name) for owner in owners for name in _STATUS_FIELDS]
@@ -32,8 +36,8 @@ def headers_of(error: BaseException) -> dict[str, str]:
     """Return the headers of the response attached to an exception, with lower-case names."""
     response = attribute(error, "response")
     named = attribute(response, "headers") or attribute(error, "headers")
-    headers = named or aws_metadata(response).get("HTTPHeaders")
-    if not isinstance(headers, Mapping):
+    headers: Any = named or aws_metadata(response).get("HTTPHeaders")
+    if not (isinstance(headers, Mapping) or is_a(headers, "email.Message")):  # urllib's are a Message.
         return {}
     return {str(name).lower(): str(value) for name, value in headers.items()}
 
