@@ -7,8 +7,11 @@ with different clocks therefore agree, to within a round trip, on when a request
 from __future__ import annotations
 
 import logging
+import socket
+import uuid
+from functools import cached_property
 
-from effectlog.clock import SystemClock
+from effectlog.clock import WALL_CLOCK, SystemClock
 
 logger = logging.getLogger("effectlog")
 
@@ -23,6 +26,13 @@ class ServerClock(SystemClock):
         self._ahead: float | None = None
         self._last = 0.0, 0.0
         """The last server time, paired with the local boot clock, which keeps running during suspend."""
+
+    @cached_property
+    def identity(self) -> str:
+        """Windows only counts its boots, so add the host. Clones may share a name, but not a network card."""
+        boot = super().identity
+        is_shared = boot.startswith(("boot-", WALL_CLOCK))
+        return f"{boot}/{socket.gethostname()}/{uuid.getnode():x}" if is_shared else boot
 
     def seen(self, server_now: float) -> None:
         """Record a fresh reading of the server's clock, and warn if the clock jumped forward."""

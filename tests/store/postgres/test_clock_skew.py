@@ -4,14 +4,19 @@ is."""
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
+import uuid
 from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
 from support.postgres_commands import claim, create, do, new_run, psql, running
 
 from effectlog._base.model import AttemptOutcome, RunState
+from effectlog._core.effects import settle_doubt
+from effectlog.clock import SystemClock
 from effectlog.store import commands as c
 from effectlog.store.postgres.server_clock import ServerClock
 
@@ -80,6 +85,26 @@ async def test_what_was_left_behind_long_ago_is_removed_at_open(
     run = new_run()
     assert (await do(store, create(run))).created, "a writer whose row was removed begins a new one"
     assert await store.get(run.id) is not None
+
+
+@pytest.mark.parametrize("boot", ["boot-7", None], ids=["windows", "no boot id"])
+def test_another_hosts_uptime_does_not_count_towards_settle(
+    boot: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def identity_on(name: str, card: int) -> str:
+        monkeypatch.setattr(socket, "gethostname", lambda: name)
+        monkeypatch.setattr(uuid, "getnode", lambda: card)
+        return ServerClock().identity
+
+    monkeypatch.setattr("effectlog.clock._boot", lambda: boot)
+    monkeypatch.setattr(ServerClock, "boot", lambda _: 9000.0)
+    monkeypatch.setattr(settle_doubt, "store_now", lambda _: 1.0)
+    released = SystemClock().identity
+    assert released == (boot or "wall clock"), "SQLite's leases are shared with earlier releases"
+    other, clone, own = identity_on("b", 1), identity_on("a", 2), identity_on("a", 1)
+    attempt = SimpleNamespace(engine=SimpleNamespace(store=SimpleNamespace(clock=ServerClock())))
+    sent = [settle_doubt._Moment(0.0, 0.0, sender) for sender in (released, other, clone, own)]
+    assert [settle_doubt._ago(attempt, moment) for moment in sent] == [1.0, 1.0, 1.0, 9000.0]
 
 
 def test_a_servers_clock_that_is_set_forward_is_named(caplog: pytest.LogCaptureFixture) -> None:
