@@ -14,6 +14,12 @@ _COMMITS_BY_ITSELF = re.compile(
 """A statement of ours that commits, as it is prepared."""
 
 
+def error_message(text: str, severity: str = "SFATAL\0VFATAL") -> bytes:
+    """An error as Supabase's pooler sends it. Neon's proxy has the severity ``SERROR``."""
+    fields = f"{severity}\0CXX000\0M{text}\0\0".encode()
+    return b"E" + (len(fields) + 4).to_bytes(4, "big") + fields
+
+
 class Proxy:
     """Forwards to the server of ``url``; what it loses next is said by ``lose``.
 
@@ -27,7 +33,10 @@ class Proxy:
         self.lose: str | None = None
         self.lost = 0
         self.crowded = 0
-        """So many connections are refused first, in the words of Supabase's pooler."""
+        """So many connections are refused first, with ``refusal``."""
+        self.refusal = error_message("Max client connections reached")
+        self.last_words = b""
+        """What the client receives in place of a lost answer, before the connection breaks."""
         self._forgotten = 0
         self._committing: set[bytes] = set()
         self._served = 0
@@ -66,7 +75,7 @@ class Proxy:
     async def _serve(self, client_in: asyncio.StreamReader, client_out: asyncio.StreamWriter) -> None:
         if self.crowded:
             self.crowded -= 1
-            await _refuse(client_in, client_out)
+            await _refuse(client_in, client_out, self.refusal)
             return
         server_in, server_out = await asyncio.open_connection(self._upstream.hostname, self._upstream.port)
         self._writers += [client_out, server_out]
@@ -105,6 +114,7 @@ class Proxy:
                 if how == "late":
                     self._late.append((server_out, data))
                     kept = True
+                client_out.write(self.last_words)
                 client_out.transport.abort()
                 break
             server_out.write(data)
@@ -123,6 +133,7 @@ class Proxy:
             if number <= self._forgotten:
                 continue
             if doomed.is_set():
+                client_out.write(self.last_words)
                 client_out.transport.abort()
                 return
             client_out.write(data)
@@ -130,10 +141,9 @@ class Proxy:
         client_out.close()
 
 
-async def _refuse(client_in: asyncio.StreamReader, client_out: asyncio.StreamWriter) -> None:
+async def _refuse(client_in: asyncio.StreamReader, client_out: asyncio.StreamWriter, refusal: bytes) -> None:
     await client_in.read(65536)  # Whether TLS is spoken here, and then who wants what.
     client_out.write(b"N")
     await client_in.read(65536)
-    fields = b"SFATAL\0VFATAL\0CXX000\0MMax client connections reached\0\0"
-    client_out.write(b"E" + (len(fields) + 4).to_bytes(4, "big") + fields)
+    client_out.write(refusal)
     client_out.close()

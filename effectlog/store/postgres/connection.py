@@ -21,6 +21,7 @@ import asyncpg  # type: ignore[import-untyped]
 
 from effectlog._base.internals.forks import abandoned_in_child
 from effectlog.store.postgres.address import earlier_reading, resolved
+from effectlog.store.postgres.driver_errors import is_not_ready
 from effectlog.store.postgres_url import Host, PostgresUrl
 
 T = TypeVar("T")
@@ -94,7 +95,9 @@ async def connect(
     for host in address.hosts:
         try:
             connection = await _log_in(url, host, options | address.for_asyncpg(host, application))
-        except (OSError, asyncpg.CannotConnectNowError) as error:
+        except (OSError, asyncpg.PostgresError) as error:
+            if not (isinstance(error, OSError) or is_not_ready(error)):
+                raise
             errors.append(error)
         except asyncpg.TargetServerAttributeNotMatched as error:
             errors.insert(0, error)  # An unreachable primary explains more than a standby does.

@@ -28,6 +28,7 @@ _DISK_FULL = "53100"
 _NO_SLOT = "53300"
 _NO_SLOT_WORDS = ("max client", "too many clients", "too many connections", "remaining connection slots")
 _INTERNAL_ERROR = "XX000"
+_WRONG_LOGIN_WORDS = ("tenant or user not found", "tenant/user", "password authentication failed")
 
 
 class LostRaceError(Exception):
@@ -56,6 +57,15 @@ def is_crowded(error: BaseException) -> bool:
     return state == _NO_SLOT
 
 
+def is_not_ready(error: BaseException) -> bool:
+    """Whether the server is starting or stopping, or a proxy such as Neon's or Supabase's can't reach it."""
+    if sqlstate(error) != _INTERNAL_ERROR or any(words in str(error).lower() for words in _WRONG_LOGIN_WORDS):
+        return isinstance(error, asyncpg.CannotConnectNowError)
+    # The server names its source file in every error, and a proxy doesn't.
+    of_psycopg = getattr(getattr(error, "diag", None), "source_file", "unknown")
+    return not getattr(error, "server_source_filename", of_psycopg)
+
+
 def _is_psycopgs_loss(error: BaseException) -> bool:
     psycopg = sys.modules.get("psycopg")  # It is heavy, and raises nothing before it has been imported.
     return isinstance(error, getattr(psycopg, "OperationalError", ()))
@@ -63,7 +73,7 @@ def _is_psycopgs_loss(error: BaseException) -> bool:
 
 def is_lost(error: BaseException) -> bool:
     """Whether the connection broke or couldn't be opened, so that a new connection may succeed."""
-    if is_crowded(error):
+    if is_crowded(error) or is_not_ready(error):
         return True
     state = sqlstate(error)
     if state:

@@ -12,7 +12,7 @@ from effectlog.errors import StoreRefused
 from effectlog.store.postgres.address import earlier_reading, place, resolved
 from effectlog.store.postgres.connection import Connection, abandon, apart, time_limit
 from effectlog.store.postgres.database_identity import Database, which_database
-from effectlog.store.postgres.driver_errors import is_crowded
+from effectlog.store.postgres.driver_errors import is_crowded, is_not_ready
 from effectlog.store.postgres_url import PostgresUrl
 
 logger = logging.getLogger("effectlog")
@@ -66,7 +66,7 @@ async def _earlier_store(url: PostgresUrl, sql: Mapping[str, str], there: str) -
             f"({url.hide(str(error)) or type(error).__name__}). To skip this check, write the address as "
             "postgresql://user@host:port/database (in Django, as HOST, PORT and NAME)"
         )
-        if is_crowded(error) or isinstance(error, asyncpg.CannotConnectNowError):
+        if is_crowded(error) or is_not_ready(error):
             raise StoreRefused(unknown, transient=True) from error
         logger.warning("effectlog: %s", unknown)  # Usually no server was ever there.
         return None

@@ -194,7 +194,8 @@ def _rejection(result: PGresult) -> RejectedError:
     """Return the error of a failed statement. Raise ConnectionError if the whole session has failed."""
     message = result.error_message.decode(errors="replace")
     state = result.error_field(pq.DiagnosticField.SQLSTATE)
-    if state is None or result.error_field(pq.DiagnosticField.SEVERITY_NONLOCALIZED) != b"ERROR":
+    source = result.error_field(pq.DiagnosticField.SOURCE_FILE)  # A proxy has none, and proves no rollback.
+    if not state or not source or result.error_field(pq.DiagnosticField.SEVERITY_NONLOCALIZED) != b"ERROR":
         raise ConnectionError(message)
     return RejectedError(message, state.decode())
 

@@ -154,7 +154,7 @@ async def check_server(facts: Facts, sql: Mapping[str, str], name: str, *, write
     if fsync == "off":
         warnings.warn(
             f"{name}: the server runs with fsync=off, so a power failure can lose committed records; turn "
-            "fsync on before running real effects",
+            "fsync on before running real effects, except on Neon, whose storage doesn't need it",
             EffectLogWarning,
             stacklevel=2,
         )
