@@ -88,7 +88,7 @@ def holds_write_lock(connection: sqlite3.Connection) -> bool:
         raise InterruptedError
 
     with (
-        closing(sqlite3.connect(":memory:")) as nowhere,
+        closing(sqlite3.Connection(":memory:")) as nowhere,  # A traced ``connect`` returns a proxy.
         suppress(InterruptedError, sqlite3.Error, TypeError),
     ):
         connection.backup(nowhere, pages=1, progress=stop)

@@ -321,7 +321,7 @@ def back_up(connection: sqlite3.Connection, target: str) -> None:
             )
     partial.touch(mode=0o600, exist_ok=False)
     try:
-        with contextlib.closing(sqlite3.connect(partial)) as copy:
+        with contextlib.closing(sqlite3.Connection(partial)) as copy:  # A traced ``connect`` returns a proxy.
             copy.execute("PRAGMA fullfsync = ON")
             connection.backup(copy)  # Copy in one step: concurrent writes restart a stepwise backup.
             copy.execute("PRAGMA journal_mode = DELETE")  # Make the backup a single file, with no WAL.
