@@ -30,6 +30,8 @@ T = TypeVar("T")
 _ATOMS = frozenset({str, int, float, bool, bytes, type(None)})
 _HOOKS = ("refresh_from_db", "save", "delete", "__getstate__")
 """The methods that load a row first. Django calls the first for a missing field, and the last to copy."""
+_ANNOTATED = "_effectlog_cache"
+"""The attribute in which a row keeps the annotations that it was loaded with. See ``_is_cache``."""
 _BATCH = 200
 _MOST_ENCODED = 1_000_000
 """Ends the search if an ``encode=`` returns new instances of its own class for ever."""
@@ -271,10 +273,24 @@ def _with_fresh(rows: Iterable[Any]) -> list[tuple[Any, Any]]:
         found: dict[Any, Any] = {}
         for start in range(0, len(pks), _BATCH):
             batch = model._base_manager.using(alias).filter(pk__in=pks[start : start + _BATCH])
-            _query(batch.__len__)  # The QuerySet keeps the rows.
+            _query(partial(_fetch, batch))  # The QuerySet keeps the rows.
             found |= {_key(fresh): fresh for fresh in batch}
         pairs += [(row, found.get(key)) for key, row in group.items()]
     return pairs
+
+
+def _fetch(batch: Any) -> None:
+    """Evaluate a QuerySet, and give its rows the annotations of their default manager."""
+    rows = {row.pk: vars(row) for row in batch}
+    try:
+        default = batch.model._default_manager.using(batch.db)
+        names = [*default.query.annotation_select, *default.query.extra_select]
+    except Exception:  # The manager may need a request or a tenant.
+        return
+    if names and not default.query.where:  # A filter could hide the row from a later attempt.
+        for pk, *values in default.filter(pk__in=list(rows)).values_list("pk", *names):
+            added = {name: value for name, value in zip(names, values, strict=True) if name not in rows[pk]}
+            rows[pk].update({_ANNOTATED: added, **added})
 
 
 def _adopt(row: Any, fresh: Any, kept: dict[str, Any]) -> None:
@@ -418,7 +434,7 @@ def _problem(row: Any, fresh: Any, *, given: bool) -> str:
     if lost := [name for name in lost if name[0] != "_"]:
         return (
             f"would lose {', '.join(lost)}, which the database doesn't hold. Pass what the task needs as "
-            f"arguments of their own, and the row as {type(row).__name__}.objects.get(pk=...) returns it"
+            f"arguments of their own, and the row as {type(row).__name__}._base_manager.get(pk=...) returns it"
         )
     return ""
 
@@ -448,12 +464,13 @@ def _lost_attributes(row: Any, fresh: Any) -> list[str]:
     """Name what the caller has put on the instance: attributes, annotations and filtered prefetches."""
     # ``authenticate`` sets "backend" for ``login``, and unpickling leaves the version.
     known = {"backend", "_django_version", *(field.attname for field in row._meta.concrete_fields)}
-    lost = []
+    known |= {name for name, loaded in vars(row).get(_ANNOTATED, {}).items() if vars(row).get(name) == loaded}
+    lost, annotated = [], vars(fresh).get(_ANNOTATED, ())
     for name, mine in vars(row).items():
         anew = vars(fresh).get(name, getattr(type(row), name, _HOOKS))
         # What ``__init__`` has filled in, such as a tracker, may differ between any two instances.
-        is_blank = name not in vars(fresh) or anew is None or anew is False
-        is_same = type(mine) in _ATOMS and mine == anew
+        is_blank = name not in vars(fresh) or name in annotated or anew is None or anew is False
+        is_same = (type(mine) in _ATOMS or name in annotated) and mine == anew
         if name not in known and is_blank and not is_same and not _is_cache(row, name):
             lost.append(name)
     for name, rows in getattr(row, "_prefetched_objects_cache", {}).items():
