@@ -7,12 +7,15 @@ effect call, a second, different request with the same operation id raises Effec
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import cache
 from typing import Any, Final, cast
 
 from requests import PreparedRequest, Response, Session
-from requests.adapters import HTTPAdapter
+from requests.adapters import BaseAdapter, HTTPAdapter
+from urllib3 import Retry
 
 from effectlog._core.clients.one_request import Sending, is_token_request, key_header, read_while_sent
+from effectlog._core.context import current_request
 
 _CHUNK: Final = 65_536
 
@@ -42,16 +45,53 @@ class EffectKeyAdapter(HTTPAdapter):
             if sending.reads_body:
                 request.body = cast("Any", _CheckedBody(sending, body))
             try:
-                response = super().send(request, *arguments, **options)
+                response: Response = self._next_adapter().send(request, *arguments, **options)
             finally:
                 request.body = body
+            response.connection = self  # A digest login sends its second request through this.
             sending.responded(response.status_code, response.headers.get("Location"))
             return response
+
+    def _next_adapter(self) -> Any:
+        return super()
 
     def __getstate__(self) -> dict[str, Any]:
         # HTTPAdapter pickles only its own attributes, so add the default header.
         inherited: Any = super().__getstate__()  # type: ignore[no-untyped-call,unused-ignore]
         return {**inherited, "_default_header": self._default_header}
+
+
+class _Wrapper(EffectKeyAdapter):
+    """Sends through the session's own adapter, which stays unchanged because other sessions may share it."""
+
+    def __init__(self, adapter: BaseAdapter, default_header: str | None) -> None:
+        own = adapter.__wrapped__ if isinstance(adapter, _Wrapper) else adapter
+        vars(self).update(__wrapped__=own, _default_header=default_header, close=own.close)
+
+    def _next_adapter(self) -> Any:
+        retries = getattr(self, "max_retries", 0)
+        if current_request() is None or getattr(retries, "total", retries) == 0:
+            return self.__wrapped__
+        # A retry inside urllib3 would ignore "hold", and its response would hide a lost one.
+        view: Any = object.__new__(_without_retries(self.__wrapped__.__class__))
+        view.__dict__ = vars(self.__wrapped__)  # A copy would lose the state that ``send`` writes.
+        return view
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.__wrapped__, name)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        # Settings belong to the wrapped adapter. A spy on ``send`` would call itself there.
+        object.__setattr__(self if name in ("send", "close") else self.__wrapped__, name, value)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _Wrapper, (self.__wrapped__, self._default_header)
+
+
+@cache
+def _without_retries(kind: type) -> type:
+    never = property(lambda _: Retry(0, read=False), lambda *_: None)
+    return type(kind.__name__, (kind,), {"max_retries": never})
 
 
 class _CheckedBody:
@@ -80,7 +120,10 @@ class _CheckedBody:
 
 
 def carry_key(session: Session, *, default_header: str | None = None) -> Session:
-    """Mount an ``EffectKeyAdapter`` for http and https, and return the session."""
-    for prefix in ("https://", "http://"):
-        session.mount(prefix, EffectKeyAdapter(default_header=default_header))
+    """Make each mounted adapter send the operation id, and return the session. Mount your own first.
+
+    The adapters keep their settings, except that ``max_retries`` applies only outside effects.
+    """
+    for prefix, adapter in session.adapters.items():
+        session.adapters[prefix] = _Wrapper(adapter, default_header)
     return session
