@@ -92,6 +92,19 @@ def resetting() -> Any:
 
 
 @contextmanager
+def hanging_up() -> Iterator[tuple[int, list[bytes]]]:
+    """Hangs up on every request without an answer; yields its port and the start of each request."""
+    received: list[bytes] = []
+
+    def talk(connection: socket.socket) -> None:
+        received.append(connection.recv(65536))
+        connection.shutdown(socket.SHUT_RDWR)
+
+    with _serving(talk) as port:
+        yield port, received
+
+
+@contextmanager
 def vanishing() -> Iterator[int]:
     """Reads one request, refuses every further connection, and hangs up without an answer."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
