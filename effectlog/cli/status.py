@@ -62,7 +62,10 @@ _WORKERS = (
 )
 @module_option("Instead, check that this code can resume the stored runs. Changes nothing; repeatable.")
 @click.option(
-    "--retired", multiple=True, metavar="NAME", help="With --module: a task or effect that may be gone."
+    "--retired",
+    multiple=True,
+    metavar="NAME",
+    help="With --module: a task or effect that may be gone, or have a new key=.",
 )
 def doctor(cli: Invocation, since: str, modules: tuple[str, ...], retired: tuple[str, ...]) -> None:
     """Report the health of the store, workers and runs. Exits with status 1 if an operator must act."""

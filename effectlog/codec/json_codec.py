@@ -157,6 +157,16 @@ def decode_to_show(codec: Codec, data: bytes, annotation: Any = None) -> Any:
         _showing.reset(token)
 
 
+def plain_members(data: bytes) -> dict[str, Any]:
+    """Decode a stored dict without calling user code. A member that names a class becomes NotImplemented."""
+    members = {
+        name: bytes(raw) for name, raw in msgspec.json.decode(data, type=dict[str, msgspec.Raw]).items()
+    }
+    return {
+        name: NotImplemented if b'"c":' in one else JsonCodec().decode(one) for name, one in members.items()
+    }
+
+
 def encode_as(codec: Codec, value: object, root: str, most: float = inf) -> bytes:
     """Encode ``value``. The built-in codec's error messages refer to the value by the name ``root``.
 

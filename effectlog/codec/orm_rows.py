@@ -488,3 +488,36 @@ def _is_cache(row: Any, name: str) -> bool:
     """Whether the attribute is computed again when it is missing, as a ``cached_property`` is."""
     declared = type(getattr(type(row), name, None)).__name__
     return "cache" in f"{name} {declared}".lower()
+
+
+# --- What a function writes into its rows -------------------------------------------------------------------
+
+
+class WatchedRows:
+    """Finds unsaved changes that are made to a value's rows from now on. A row's fingerprint omits them."""
+
+    def __init__(self, value: Any) -> None:
+        self._rows = [(row, _field_texts(row)) for row in _with_related(rows_in(value))]
+        self._mapped = getattr(value, "__dict__", {}).get("_sa_instance_state")
+        self._pending = self._unflushed()
+        self._differs = False
+
+    def touched(self) -> list[Any]:
+        """Return the changed Django rows. Only ``compare``, which queries, tells whether they are saved."""
+        return [row for row, before in self._rows if _field_texts(row) != before]
+
+    def compare(self, touched: list[Any]) -> None:
+        before = {id(row): texts for row, texts in self._rows}
+        for row, fresh in _with_fresh(touched):
+            names = {name for name, _ in _field_texts(row) - before[id(row)]}
+            self._differs |= fresh is not None and not names.isdisjoint(_unsaved(row, fresh, fresh))
+
+    def has_unsaved(self) -> bool:
+        return self._differs or bool(self._unflushed() - self._pending)
+
+    def _unflushed(self) -> set[str]:
+        return {one.key for one in self._mapped.attrs if one.history.has_changes()} if self._mapped else set()
+
+
+def _field_texts(row: Any) -> set[tuple[str, str]]:
+    return {(field.attname, repr(vars(row).get(field.attname))) for field in row._meta.concrete_fields}

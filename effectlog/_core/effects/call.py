@@ -19,7 +19,7 @@ from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.stop import Held, Unable
 from effectlog._core.attempt.writes import post_outcome, record_outcome, stopped_by
 from effectlog._core.decorators.spec import Undo, check_task
-from effectlog._core.effects import doubt_policy, sent_keys
+from effectlog._core.effects import changed_arguments, doubt_policy, sent_keys
 from effectlog._core.effects.after_error import after_error
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.divergence import check_effect
@@ -78,8 +78,15 @@ class Call(CallState):
                 continue
             if doubt is not None:
                 self._report_resend(doubt)  # Only now, because a rate limit may have refused the start.
-            done, value = await self._request()
+            watched = changed_arguments.watch(self)
+            try:
+                done, value = await self._request()
+            except EffectFailed:
+                await changed_arguments.check(self, watched)
+                raise
             if done:
+                if watched:
+                    await changed_arguments.check(self, watched)
                 return value
 
     # --- the journal ---------------------------------------------------------------------------

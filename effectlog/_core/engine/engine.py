@@ -21,6 +21,7 @@ import threading
 import time
 import warnings
 import weakref
+from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import AbstractContextManager
@@ -559,6 +560,8 @@ class Runtime:
 
     is_first: FirstTime = field(default_factory=FirstTime, compare=False)
     """Whether this log has yet to warn about a mistake in the user's code."""
+    effect_calls: Counter[str] = field(default_factory=Counter, compare=False)
+    """The counts of ``effects/changed_arguments.py``, by the name of the effect."""
     failures: dict[str, Any] = field(default_factory=dict, compare=False)
     """The counts of ``features/limits/outages.py``, by the name of the rate limit."""
     without_codec: dict[str, CodecBackoff] = field(default_factory=dict, compare=False)

@@ -13,16 +13,19 @@ import re
 import string
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from fnmatch import fnmatchcase
 from operator import attrgetter, itemgetter
 from typing import Any
 from uuid import UUID
 
 from effectlog._base.error_info import text_of, with_second_type
 from effectlog._base.printable import shown
+from effectlog._base.user_warnings import warn
 from effectlog._base.validation import is_storable
 from effectlog.codec import classes, form_of
 from effectlog.codec.orm_rows import deleted_key
@@ -40,6 +43,8 @@ _REORDERED = (list, tuple, dict)
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]")
 _ADDRESS_IN_TEXT = re.compile(r" at 0x[0-9a-fA-F]{6,}>")
 _ACCESS = re.compile(r"\.(?P<attribute>[^.\[\]]+)|\[(?P<index>[^\]]+)\]")
+_MISSING = frozenset({"None", "", "''", "b''"})
+"""How a field renders without a value, also after the caller's own ``str(value)``."""
 _CONVERSIONS: Mapping[str, Callable[[Any], str]] = {"r": repr, "s": str, "a": ascii}
 
 
@@ -50,6 +55,7 @@ class Template:
     """The name that error messages use for the rendered text."""
 
     def __init__(self, function: Callable[..., Any], *, what: str | None = None) -> None:
+        self._function = function
         self._owner = getattr(function, "__qualname__", repr(function))
         self._what = what or self._owner
 
@@ -65,6 +71,7 @@ class Template:
                 yield self._parse_field(name, spec or "", conversion or "", parameters)
 
     def _parse_field(self, name: str, spec: str, conversion: str, parameters: tuple[str, ...]) -> Field:
+        name, optional = name.removesuffix("?"), name.endswith("?")
         root, field = re.split(r"[.\[]", name, maxsplit=1)[0], f"the field {{{name}}} of its {self.noun}"
         if not root or root.isdecimal():
             raise self._error(f"{field} is positional; name the parameter", name)
@@ -76,7 +83,7 @@ class Template:
             raise self._error(f"{field} can't be read", name)
         if "{" in spec or (conversion and conversion not in _CONVERSIONS):
             raise self._error(f"{field} has a format that can't be used", name)
-        return Field(name, root, tuple(map(_getter, steps)), spec, conversion)
+        return Field(name, root, tuple(map(_getter, steps)), spec, conversion, optional)
 
     def _field(self, field: Field, arguments: Mapping[str, Any]) -> str:
         value = arguments[field.root]
@@ -193,6 +200,35 @@ class KeyTemplate(Template):
         return key
 
 
+class RunKeyTemplate(KeyTemplate):
+    """A task's ``key=``. Nothing else would reveal a missing id, because repeated calls are expected."""
+
+    _warned: frozenset[str] = frozenset()
+
+    def _field(self, field: Field, arguments: Mapping[str, Any]) -> str:
+        text = super()._field(field, arguments)
+        if text.strip() in _MISSING and not field.optional and field.name not in self._warned:
+            self._warned |= {field.name}
+            warn(
+                f"{self._what}: {{{field.name}}} is None or empty, so it doesn't tell calls apart: a second "
+                "one gets the first one's result, and sends nothing. Refuse a call that lacks the value. If "
+                f"it is optional, write {{{field.name}?}}, which gives the same keys",
+                self._function,
+            )
+        return text
+
+    def may_give(self, key: str, arguments: Mapping[str, Any]) -> bool:
+        """Whether a call with these stored arguments may get the key. What they don't tell fits any text."""
+        pattern = "*" if self._callable else ""
+        for part in self._parts:
+            text = part if isinstance(part, str) else None
+            with suppress(Exception):
+                if isinstance(part, Field) and _is_stored(part, arguments[part.root]):
+                    text = super()._field(part, arguments)
+            pattern += "*" if text is None else re.sub(r"[*?[]", r"[\g<0>]", text)
+        return fnmatchcase(key, pattern)
+
+
 @dataclass(frozen=True, slots=True)
 class Field:
     """One replacement field of a template, parsed once at decoration."""
@@ -202,6 +238,8 @@ class Field:
     access: tuple[Callable[[Any], Any], ...]
     spec: str
     conversion: str
+    optional: bool
+    """Whether it is written ``{name?}``, and so may be None or empty in a run key."""
 
     @property
     def is_bare(self) -> bool:

@@ -915,7 +915,13 @@ UNION SELECT pg_catalog.substr(scope, 6) FROM scopes WHERE scope LIKE 'task:%' O
 SELECT DISTINCT task FROM {schema}.subscriptions;
 
 -- name: any_key
-SELECT 1 FROM {schema}.idempotency_keys WHERE scope = $1::text LIMIT 1;
+SELECT idempotency_key FROM {schema}.idempotency_keys WHERE scope = $1::text LIMIT 20;
+
+-- name: latest_keys
+SELECT r.idempotency_key, r.args FROM (VALUES ($1::text), ($2::text)) AS named (task), LATERAL (
+    SELECT idempotency_key, CASE WHEN pg_catalog.length(args) <= 8192 THEN args END AS args
+    FROM {schema}.runs WHERE task = named.task ORDER BY created_at DESC, seq DESC LIMIT 20
+) AS r;
 
 -- name: oldest_resumable
 SELECT id, pg_catalog.count(*) OVER () FROM {schema}.runs

@@ -152,6 +152,11 @@ class SqlReads:
     async def has_keys(self, task: str) -> bool:
         return bool(await self._rows("any_key", f"task:{task}"))
 
+    async def latest_keys(self, task: str) -> list[tuple[str, bytes | None]]:
+        """Return the keys of the task's latest runs, with any small arguments, or else some kept keys."""
+        rows = [row for row in await self._rows("latest_keys", task, NEEDS_CALL + task) if row[0] is not None]
+        return rows or [(row[0], None) for row in await self._rows("any_key", f"task:{task}")]
+
     async def kept_keys(self, scopes: Sequence[str], key: str) -> list[KeyRow]:
         return [row_mapping.key_from(row) for one in scopes for row in await self._rows("kept_key", one, key)]
 

@@ -396,7 +396,14 @@ SELECT name, number FROM effectlog_migrations;
 SELECT DISTINCT task FROM effectlog_subscriptions;
 
 -- name: any_key
-SELECT 1 FROM effectlog_idempotency_keys WHERE scope = ? LIMIT 1;
+SELECT idempotency_key FROM effectlog_idempotency_keys WHERE scope = ? LIMIT 20;
+
+-- name: latest_keys
+SELECT idempotency_key, CASE WHEN length(args) <= 8192 THEN args END FROM effectlog_runs WHERE seq IN (
+    SELECT seq FROM (SELECT seq FROM effectlog_runs WHERE task = ? ORDER BY created_at DESC LIMIT 20)
+    UNION ALL
+    SELECT seq FROM (SELECT seq FROM effectlog_runs WHERE task = ? ORDER BY created_at DESC LIMIT 20)
+) ORDER BY seq DESC;
 
 -- name: oldest_resumable
 SELECT id, count(*) OVER () FROM effectlog_runs INDEXED BY effectlog_runs_by_task_and_state

@@ -71,6 +71,9 @@ def keyed(): ...
 
 @durable_task
 def unkeyed(): ...
+
+@durable_task(key="paid:{number}")
+def pay(number, n=1): ...
 """
 FILL = """
 import sys, time
@@ -79,12 +82,14 @@ from shop import *
 with EffectLog(sys.argv[1]) as log, log.sync.worker():
     log.sync.run(keyed.with_options(idempotency_key="A"))
     log.sync.run(unkeyed)
+    pay(7)
     run = log.sync.enqueue(sell, Order("A"), "")
     while run.record().state != "waiting" or not log.sync.list_schedules():
         time.sleep(0.01)
 """
 ROWS = {
     "rename or move a task": ("def sell", "def vend", '1 unfinished run: add aliases=["shop.sell"]'),
+    "change a task's `key=`": ("{number}", "{number}:{n}", "key= of task shop.pay fits none"),
     "rename or move an effect's function": ("def charge", "def debit", 'name="shop.charge"'),
     "change an effect's key": ('"charge:{', '"debit:{', ""),
     "add an effect before a wait": ("    receipt()", "    receipt(); charge('B', None)", ""),
@@ -118,6 +123,7 @@ OTHERS = {
     "a result's class": ("Receipt", "Slip", "no class 'shop:Receipt'"),
     "a schedule": ('@durable_task(every="0 0 1 1 *")', "", "tidy, which has a schedule"),
     "keys": ("def keyed", "def other", "keyed, which has run keys"),
+    "a new name": ("def pay", "def pay_order", 'aliases=["shop.pay"] to shop.pay_order'),
     "nothing to lose": ("def unkeyed", "def other", ""),
     "an alias": ("@durable_task\ndef sell", "@durable_task(aliases='shop.sell')\ndef vend", ""),
 }
