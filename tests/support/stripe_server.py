@@ -23,6 +23,9 @@ class StripeServer(ThreadingHTTPServer):
         """The keys whose stored response is a 402."""
         self.loses = 0
         """How many of the next responses are lost."""
+        self.locked = False
+        """Whether a 429 is a lock timeout, which the SDK retries, rather than a rate limit."""
+        self.read_status = 404
         self.lock = threading.Lock()
 
 
@@ -58,11 +61,14 @@ class _Handler(BaseHTTPRequestHandler):
     do_DELETE = do_POST
 
     def do_GET(self) -> None:
-        self._refuse(404)
+        self._refuse(self.server.read_status)
 
     def _refuse(self, status: int) -> None:
         kind, code = ("card_error", "card_declined") if status == 402 else ("invalid_request_error", "other")
         self.send_response(status)
+        if status == 429 and self.server.locked:
+            code = "lock_timeout"
+            self.send_header("Stripe-Should-Retry", "true")
         self.end_headers()
         self.wfile.write(
             json.dumps({"error": {"type": kind, "code": code, "message": f"no: {status}"}}).encode()

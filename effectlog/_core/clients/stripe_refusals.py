@@ -19,6 +19,8 @@ _REFUSALS: Final = {
     402: "stripe.CardError",
     404: "stripe.InvalidRequestError",
 }
+_NOT_PROCESSED: Final = (None, 401, 403, 429)
+"""No connection, a wrong API key, a missing permission, and a rate limit or lock timeout."""
 
 
 class Sent(Struct):
@@ -35,9 +37,7 @@ class Sent(Struct):
     our_key: bool = False
     """Whether effectlog chose the key, so that a resend would get the same response."""
     lost_try: bool = False
-    """Whether the SDK has repeated a try whose outcome is unknown."""
-    unsent_try: bool = False
-    """Whether it has repeated one that failed to connect."""
+    """Whether the SDK has repeated a try whose outcome is unknown, or can do so unseen."""
     status: int | None = None
     answer: int | None = None
     """A hash of the key and the body of a successful response."""
@@ -47,7 +47,7 @@ class Sent(Struct):
     @property
     def may_be_applied(self) -> bool:
         if not self.writes or self.status is None:
-            all_unsent = self.unsent_try and not self.lost_try and never_connected(self.error)
+            all_unsent = not self.lost_try and never_connected(self.error)
             return self.writes and not (all_unsent or isinstance(self.error, NOT_SENT))
         if self.status == _UNAUTHORIZED:
             return False
@@ -60,6 +60,11 @@ class Sent(Struct):
             return error is self.error
         return is_a(error, "stripe.StripeError") and getattr(error, "http_status", None) == self.status
 
+    def is_refused_by(self, error: BaseException, *, may_repeat: bool) -> bool:
+        if may_repeat and (not self.writes or self.status in _NOT_PROCESSED):
+            return self.has_raised(error) and isinstance(error, Exception)
+        return self.has_raised(error) and is_a(error, _REFUSALS.get(self.status or 0, ""))
+
 
 def follows_write(sent: Sequence[Sent], error: BaseException) -> bool:
     """Whether a write may have been applied, apart from the one that the error is about."""
@@ -71,22 +76,17 @@ def follows_write(sent: Sequence[Sent], error: BaseException) -> bool:
 
 
 def refusal_of(
-    sent: Sequence[Sent], error: BaseException, *, all_kinds: bool = False
+    sent: Sequence[Sent], error: BaseException, *, may_repeat: bool
 ) -> Literal["declined", "refused"] | None:
     """Return "declined" for a 402 that a resend would get again, or "refused" if nothing was applied.
 
-    With ``all_kinds``, an outage, a wrong API key and a rate limit count too. Otherwise they are resent.
+    A failed read or an unprocessed write counts only if the function ``may_repeat`` what it did before.
     """
     # Even an open read belongs to concurrent code, which may write next.
     if any(one.may_be_applied or not one.v1 or (one.status or one.error) is None for one in sent):
         return None
     for cause in _with_cause(error):
-        refused = [
-            one
-            for one in sent
-            if one.has_raised(cause) and (all_kinds or is_a(cause, _REFUSALS.get(one.status or 0, "")))
-        ]
-        if refused:
+        if refused := [one for one in sent if one.is_refused_by(cause, may_repeat=may_repeat)]:
             return (
                 "declined" if all(one.status == _DECLINED and one.our_key for one in refused) else "refused"
             )

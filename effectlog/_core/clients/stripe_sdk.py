@@ -60,13 +60,12 @@ def patch_sdk() -> bool:
     with _lock:
         if sdk not in _patched:
             # These methods send one request, including its retries.
-            for name in ("request_with_retries", "request_stream_with_retries"):
-                for own, checked in ((name, _checked), (f"{name}_async", _checked_async)):
-                    if own in vars(client):  # Older stripe releases lack some of these methods.
-                        setattr(client, own, checked(vars(client)[own]))
-            if "_should_retry" in vars(client):
-                client._should_retry = _noting_retries(client._should_retry)  # noqa: SLF001 - as above
-            if fits := hasattr(requestor, "request_headers") and "request_with_retries" in vars(client):
+            wrappers = dict.fromkeys(("request_with_retries", "request_stream_with_retries"), _checked)
+            if any(name.endswith("_async") for name in dir(client)):  # Older releases are only sync.
+                wrappers |= {f"{name}_async": _checked_async for name in wrappers}
+            for name in wrappers.keys() & dir(client):
+                setattr(client, name, wrappers[name](getattr(client, name)))
+            if fits := hasattr(requestor, "request_headers") and wrappers.keys() <= set(dir(client)):
                 requestor.request_headers = _marking(requestor.request_headers)
             _patched[sdk] = fits
     return _patched[sdk]
@@ -95,24 +94,29 @@ def _marking(build: Callable[..., Any]) -> Callable[..., Any]:
     return marking
 
 
-def _noting_retries(decide: Callable[..., bool]) -> Callable[..., bool]:
-    """Note the SDK's own retries, which no error mentions. Concurrent requests count as retried too."""
+@cache
+def _note_retries(kind: Any) -> bool:
+    """Note the retries that this class decides on, which no error mentions. Return whether it does."""
+    if (decide := vars(kind).get("_should_retry")) is None:
+        return False
 
     @wraps(decide)
-    def noting(client: Any, response: Any, *args: Any, **kwargs: Any) -> bool:
+    def noting(client: Any, response: Any, *args: Any, **kwargs: Any) -> Any:
         again, here = decide(client, response, *args, **kwargs), current_request()
         if again and here is not None and (response is None or response[1] != _TOO_MANY):
             unsent = response is None and any(map(never_connected, args))
-            for sent in here.to_stripe:
-                sent.unsent_try |= unsent
+            for sent in here.to_stripe:  # Concurrent requests count as retried too.
                 sent.lost_try |= sent.status is None and not unsent
         return again
 
-    return noting
+    kind._should_retry = noting  # noqa: SLF001 - it has no public hook
+    return True
 
 
 @contextmanager
-def _sending(method: str, url: str, headers: Any, body: Any) -> Iterator[Callable[[Any], None]]:
+def _sending(
+    client: object, method: str, url: str, headers: Any, body: Any
+) -> Iterator[Callable[[Any], None]]:
     """Wrap one request of the SDK, and replace a key that it has invented. Yields what takes the response."""
     if (here := current_request()) is None:
         yield lambda _: None
@@ -126,6 +130,9 @@ def _sending(method: str, url: str, headers: Any, body: Any) -> Iterator[Callabl
     if in_call and isinstance(key, InventedKey) and is_stripe(here.destination):
         identity = hash((method, url, repr(body), repr({**headers, _HEADER: None})))
         key = headers[_HEADER] = _derive(here, method.upper(), sent, identity)
+    elif key and not here.is_own_key(key) and not patch_sdk():
+        key = InventedKey(key)  # This release's random keys are unmarked, and must not pass for the caller's.
+    sent.lost_try = not any(map(_note_retries, type(client).__mro__))
     sent.v1 = _is_v1(here.destination) and not sent.path.startswith("/v2/")
     sent.our_key = identity is not None or here.is_own_key(key)
 
@@ -204,7 +211,7 @@ def _checked(send: Callable[..., Any]) -> Callable[..., Any]:
     def checked(
         client: Any, method: str, url: str, headers: Any, post_data: Any = None, *more: Any, **options: Any
     ) -> Any:
-        with _sending(method, url, headers, post_data) as responded:
+        with _sending(client, method, url, headers, post_data) as responded:
             response = send(client, method, url, headers, post_data, *more, **options)
             responded(response)
             return response
@@ -217,7 +224,7 @@ def _checked_async(send: Callable[..., Any]) -> Callable[..., Any]:
     async def checked(
         client: Any, method: str, url: str, headers: Any, post_data: Any = None, *more: Any, **options: Any
     ) -> Any:
-        with _sending(method, url, headers, post_data) as responded:
+        with _sending(client, method, url, headers, post_data) as responded:
             response = await send(client, method, url, headers, post_data, *more, **options)
             responded(response)
             return response

@@ -368,11 +368,34 @@ def test_a_program_without_the_sdk_does_not_import_it(tmp_path: Path) -> None:
     assert program(tmp_path, "", "operation_id()").stdout == "False\n"
 
 
-def test_an_sdk_without_the_seam_warns(tmp_path: Path) -> None:
-    done = program(
-        tmp_path, "import stripe._api_requestor as sdk; del sdk._APIRequestor.request_headers", "pass"
-    )
+RENAMED = """
+import stripe
+from stripe._api_requestor import _APIRequestor
+stripe.api_key, stripe.api_base = "sk_test_x", {url!r}
+owner = _APIRequestor if {piece!r} == "request_headers" else stripe.HTTPClient
+# Only instances have the method, so the SDK works, but the patch can't find it.
+method = vars(owner)[{piece!r}]
+delattr(owner, {piece!r})
+owner.__getattr__ = lambda self, name: method.__get__(self) if name == {piece!r} else getattr(None, name)
+"""
+SENDERS = [f"request{stream}_with_retries{way}" for stream in ("", "_stream") for way in ("", "_async")]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("piece", ["request_headers", *SENDERS])
+def test_an_sdk_that_the_patch_only_half_fits_warns(piece: str, server: StripeServer, tmp_path: Path) -> None:
+    done = program(tmp_path, RENAMED.format(url=server.url, piece=piece), "stripe.Refund.create()")
     assert "can't supply keys to this release of Stripe's SDK" in done.stderr
+    assert len(server.applied) == 1
+
+
+@pytest.mark.slow
+def test_such_an_sdk_still_refuses_a_second_write_with_one_key(server: StripeServer, tmp_path: Path) -> None:
+    twice = "[stripe.Refund.create(amount=n, idempotency_key=operation_id()) for n in (1, 2)]"
+    with pytest.raises(subprocess.CalledProcessError) as ended:
+        program(tmp_path, RENAMED.format(url=server.url, piece="request_headers"), twice)
+    assert "would be ignored as a duplicate" in ended.value.stderr
+    assert len(server.keys) == 1
 
 
 async def test_a_misused_key_of_v2_holds_the_run(server: StripeServer, client: Any, tmp_path: Path) -> None:

@@ -34,7 +34,8 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog.clients.failures import NOT_SENT_STRIPE
+from effectlog._core.clients import stripe_sdk
+from effectlog.clients.failures import NOT_SENT, NOT_SENT_STRIPE
 from effectlog.clients.httpx import EffectKeyTransport
 from effectlog.clients.stripe import request_options
 from effectlog.destinations import STRIPE, STRIPE_V2
@@ -43,6 +44,7 @@ __all__ = ["log"]
 # The oldest SDK passes its body to httpx in a deprecated way.
 pytestmark = pytest.mark.filterwarnings("ignore:Use 'content=:DeprecationWarning")
 CONTRACT = STRIPE.replace(settle=0)
+DEFAULT_RETRIES = stripe.max_network_retries
 
 
 @pytest.fixture
@@ -151,6 +153,18 @@ CASES: dict[str, tuple[Callable[[], Any], list[Any], dict[str, Any], str]] = {
     "401": (charge, [401], {}, "not applied"),
     "404": (charge, [404], {}, "not applied"),
     "404 of a read": (lambda: stripe.Customer.retrieve("cus_1"), [], {}, "not applied"),
+    "424": (charge, [424], {}, "doubt"),
+    "429 as the cause": (wrapped, [429], {}, "not applied"),
+    "429 under hold": (charge, [429], {"in_doubt": "hold"}, "held"),
+    "429 under hold with NOT_SENT": (
+        charge,
+        [429],
+        {"in_doubt": "hold", "not_applied": NOT_SENT},
+        "not applied",
+    ),
+    "429 of v2": (v2, [429], {}, "doubt"),
+    "429 after a write": (charge_and_transfer, [None, 429], {}, "doubt"),
+    "429 after another client's write": (charge_by_httpx_and_transfer, [None, 429], {}, "doubt"),
     "500": (charge, [500], {}, "doubt"),
     "500 in not_applied": (charge, [500], {"not_applied": stripe.APIError}, "not applied"),
     "no answer in not_applied": (charge, [LOST], {"not_applied": stripe.APIConnectionError}, "not applied"),
@@ -261,7 +275,7 @@ async def test_a_400_keeps_its_key(server: StripeServer, log: EffectLog) -> None
     assert server.keys[0] == server.keys[1]
 
 
-@pytest.mark.parametrize("status", [400, 402])
+@pytest.mark.parametrize("status", [400, 402, 403, 429])
 async def test_a_refusal_settles_no_earlier_doubt(status: int, server: StripeServer, log: EffectLog) -> None:
     server.refusals, server.loses, task = [None, status], 1, task_of(charge)
     assert [await outcome(log, task) for _ in range(2)] == ["doubt", "doubt"]
@@ -281,6 +295,95 @@ async def test_a_charge_before_a_401_is_not_sent_again_a_day_later(
     assert "an earlier write to Stripe may have been applied" in doubt.effect.error.message
     let_pass(str(tmp_path / "runs.db"), 86_400)
     assert (await outcome(log, task), len(server.keys)) == ("held", 2)
+
+
+@pytest.mark.parametrize("way", ["requests", "httpx", "async"])
+@pytest.mark.parametrize(
+    ("steps", "tries", "tomorrow"),
+    [
+        ("write", [429], "completed"),
+        ("write", [403], "completed"),
+        ("write", ["locked"] * 3, "completed"),
+        ("write", ["down"] * 3, "completed"),
+        ("write", ["locked", "locked", "down"], "completed"),
+        ("read write", [500] * 3, "completed"),
+        ("read write", ["down"] * 3, "completed"),
+        ("write", [LOST, 429], "held"),
+        ("write", [500, 403], "held"),
+        ("write", [LOST, "down", "down"], "held"),
+        ("write read", [None, 429], "held"),
+    ],
+    ids=str,
+)
+async def test_tomorrows_call_is_held_only_if_a_try_may_have_paid(
+    way: str,
+    steps: str,
+    tries: list[Any],
+    tomorrow: str,
+    server: StripeServer,
+    log: EffectLog,
+    tmp_path: Path,
+    monkeypatch,
+) -> None:
+    http = stripe.RequestsClient() if way == "requests" else stripe.default_http_client
+    suffix, left = "_async" if way == "async" else "", [*tries]
+    send = getattr(http, f"request{suffix}")
+
+    def request(method: str, url: str, *args: Any, **options: Any) -> Any:
+        if (answer := left.pop(0) if left else None) == "down":
+            url = f"http://127.0.0.1:{closed.getsockname()[1]}"
+        server.locked, server.loses = answer == "locked", int(answer == LOST)
+        status = 429 if server.locked else answer if isinstance(answer, int) else None
+        server.refusals, server.read_status = [status], status or 200
+        return send(method, url, *args, **options)
+
+    def call(step: str) -> Any:
+        return (
+            getattr(stripe.Charge, f"create{suffix}")()
+            if step == "write"
+            else getattr(stripe.Balance, f"retrieve{suffix}")()
+        )
+
+    def pay() -> None:
+        for step in steps.split():
+            call(step)
+
+    async def pay_async() -> None:
+        for step in steps.split():
+            await call(step)
+
+    monkeypatch.setattr(http, f"request{suffix}", request)
+    monkeypatch.setattr(stripe, "default_http_client", http)
+    monkeypatch.setattr(stripe, "max_network_retries", DEFAULT_RETRIES)
+    paying = effect(key="pay", name=uuid.uuid4().hex, destination=CONTRACT)(pay_async if suffix else pay)
+    task = durable_task(key="one", name=uuid.uuid4().hex, retry="caller")(paying)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        await outcome(log, task)
+    assert not left
+    let_pass(str(tmp_path / "runs.db"), 86_400)
+    assert await outcome(log, task) == tomorrow
+    assert len(server.applied) == (tries != [500, 403])
+
+
+@pytest.mark.parametrize("place", ["subclass", "unknown"])
+async def test_a_lost_try_leaves_a_doubt_wherever_its_retry_is_decided(
+    place: str, server: StripeServer, log: EffectLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Own(stripe.RequestsClient):
+        def _should_retry(self, response: Any, *_: Any) -> bool:
+            return response is None
+
+    http = Own()
+    if place == "unknown":
+        http._should_retry = http._should_retry
+        del Own._should_retry
+        monkeypatch.delattr(stripe.HTTPClient, "_should_retry")
+        monkeypatch.setattr(stripe_sdk, "_note_retries", stripe_sdk._note_retries.__wrapped__)  # No cache.
+    monkeypatch.setattr(stripe, "default_http_client", http)
+    server.refusals, server.loses, task = [None, 400], 1, task_of(charge)
+    assert [await outcome(log, task) for _ in range(2)] == ["doubt", "completed"]
+    assert len(server.applied) == 1
 
 
 # --- Connected accounts -------------------------------------------------------------------------------------

@@ -1,0 +1,39 @@
+"""Recognises a provider's refusal of a message in the error of its SDK.
+
+The SDKs of Mailgun, Postmark and Slack are left out, because they resend by default and don't report it.
+If an SDK's internals differ, its errors prove nothing. Tested in ``test_refused_messages.py``.
+"""
+
+from contextlib import suppress
+from typing import Any, Final
+
+from effectlog._base.http_errors import attribute, aws_metadata, status_of
+from effectlog._base.internals.of_clients import _frames, is_a, is_first, raised_in
+
+_REFUSALS: Final = (400, 401, 403, 404, 413, 422, 429)
+_AWS_SENDS: Final = ("SendEmail", "SendRawEmail", "SendTemplatedEmail", "SendMessage", "Publish")
+
+
+def is_refused_message(error: Any) -> bool:
+    """Whether the only try to send a message was refused. A refused read may follow a sent message."""
+    if status_of(error) not in _REFUSALS or not is_first(error):
+        return False
+    if is_a(error, "botocore.ClientError"):
+        retries = aws_metadata(attribute(error, "response")).get("RetryAttempts")
+        return attribute(error, "operation_name") in _AWS_SENDS and retries == 0
+    if is_a(error, "python_http_client.HTTPError"):  # SendGrid's, which wraps that of urllib.
+        return str(attribute(error.__context__, "url")).endswith("/mail/send")
+    if is_a(error, "twilio.TwilioException"):
+        return attribute(error, "method") == "POST" and _twilio_tries_once(error)
+    return is_a(error, "resend.ResendError") and raised_in(error, "resend", "send", "send_async")
+
+
+def _twilio_tries_once(error: BaseException) -> bool:
+    """Whether the client has no ``max_retries=``. Its errors don't mention retries."""
+    for frame in _frames(error):
+        if is_a(api := frame.f_locals.get("self"), "twilio.Version"):
+            with suppress(AttributeError):
+                session = attribute(api, "domain").twilio.http_client.session
+                plain = session is None or is_a(session, "aiohttp.ClientSession")
+                return plain or all(one.max_retries.total == 0 for one in session.adapters.values())
+    return False

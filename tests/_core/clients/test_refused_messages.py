@@ -1,0 +1,148 @@
+"""Danger: a provider's 429 calls a person, or is taken for proof although a message has gone out."""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any
+from unittest.mock import patch
+
+import boto3
+import pytest
+import resend
+import urllib3
+from botocore.config import Config
+from sendgrid import SendGridAPIClient
+from support.own_log import log
+from support.scripted_server import scripted
+from twilio.http.async_http_client import AsyncTwilioHttpClient
+from twilio.http.http_client import TwilioHttpClient
+from twilio.rest import Client
+
+from effectlog import EffectLog, RunFailed, RunHeld, caused_by, durable_task, effect
+from effectlog.clients.failures import NOT_SENT
+from effectlog.destinations import RESEND, SENDGRID, SES, SNS_FIFO, SQS_FIFO, TWILIO
+
+__all__ = ["log"]
+# Twilio's async client logs in through a deprecated parameter of aiohttp.
+pytestmark = pytest.mark.filterwarnings("ignore:.*auth.* is deprecated:DeprecationWarning")
+SENT, LOST, BROKEN = (200, "{}"), None, (500, '{"statusCode": 500}')
+TOO_MANY = 429, '{"statusCode": 429, "code": 20429, "message": "slow down"}'
+THROTTLING = 400, "<ErrorResponse><Error><Code>Throttling</Code></Error></ErrorResponse>"
+
+
+def messages(url: str, http: Any = None) -> Any:
+    client = Client("AC1", "token", http_client=http)
+    client.api.base_url = url
+    return client.messages
+
+
+def by_twilio(url: str, retries: Any = None) -> None:
+    http = TwilioHttpClient(max_retries=retries)
+    http.session.mount("http://", http.session.adapters["https://"])
+    messages(url, http).create(to="+1")
+
+
+def by_twilio_async(url: str, retries: int | None = None) -> None:
+    async def send() -> None:
+        async with AsyncTwilioHttpClient(max_retries=retries) as http:
+            await messages(url, http).create_async(to="+1")
+
+    asyncio.run(send())
+
+
+def by_sendgrid(url: str) -> None:
+    SendGridAPIClient("key", host=url).send({"subject": "hello"})
+
+
+def by_resend(url: str, *, reads: bool = False) -> None:
+    with patch.multiple(resend, api_key="key", api_url=url):
+        resend.Emails.send({"subject": "hello"})
+        if reads:
+            resend.Emails.get("1")
+
+
+def by_aws(service: str, operation: str, url: str, tries: int = 1) -> None:
+    config = Config("eu-west-1", retries={"total_max_attempts": tries}, parameter_validation=False)
+    login = {"aws_access_key_id": "id", "aws_secret_access_key": "key"}
+    with closing(boto3.client(service, endpoint_url=url, config=config, **login)) as client:
+        getattr(client, operation)()
+
+
+by_ses = partial(by_aws, "ses", "send_email")
+
+
+def wrapped(url: str) -> None:
+    try:
+        by_twilio(url)
+    except Exception as error:
+        raise RuntimeError from error
+
+
+def tries_twice(url: str) -> None:
+    try:
+        by_twilio(url)
+    except OSError:
+        by_twilio(url)
+
+
+async def is_held(log: EffectLog, send: Callable[[str], Any], *answers: Any, **options: Any) -> bool:
+    @durable_task(key="one", name=uuid.uuid4().hex, retry="caller")
+    @effect(key="send", name=uuid.uuid4().hex, in_doubt="hold", **options)
+    def task() -> None:
+        send(url)
+
+    with scripted(*answers) as (url, received), suppress(RunFailed, RunHeld):
+        await log.run(task)
+    assert len(received) == len(answers)
+    (run,) = await log.list_runs(task=task)
+    return {"held": True, "failed": False}[run.state]
+
+
+SDKS = {
+    "twilio": (by_twilio, TWILIO, TOO_MANY),
+    "twilio async": (by_twilio_async, TWILIO, TOO_MANY),
+    "sendgrid": (by_sendgrid, SENDGRID, TOO_MANY),
+    "resend": (by_resend, RESEND, TOO_MANY),
+    "ses": (by_ses, SES, THROTTLING),
+    "ses raw": (partial(by_aws, "ses", "send_raw_email"), SES, THROTTLING),
+    "ses v2": (partial(by_aws, "sesv2", "send_email"), SES, TOO_MANY),
+    "sqs": (partial(by_aws, "sqs", "send_message"), SQS_FIFO, (400, '{"__type": "RequestThrottled"}')),
+    "sns": (partial(by_aws, "sns", "publish"), SNS_FIFO, THROTTLING),
+}
+
+
+@pytest.mark.parametrize("sdk", SDKS)
+async def test_a_refusal_is_not_applied_only_where_not_sent_is_declared(sdk: str, log: EffectLog) -> None:
+    send, contract, refusal = SDKS[sdk]
+    assert not await is_held(log, send, refusal, not_applied=NOT_SENT)
+    assert not await is_held(log, send, refusal, not_applied=(KeyError, NOT_SENT), destination=contract)
+    assert await is_held(log, send, refusal, not_applied=KeyError, destination=contract)
+    assert await is_held(log, send, BROKEN, not_applied=NOT_SENT, destination=contract)
+
+
+async def test_a_wrapped_refusal_needs_caused_by(log: EffectLog) -> None:
+    assert not await is_held(log, wrapped, TOO_MANY, not_applied=caused_by(KeyError, NOT_SENT))
+    assert await is_held(log, wrapped, TOO_MANY, not_applied=(NOT_SENT, caused_by(KeyError)))
+    assert await is_held(log, by_twilio, TOO_MANY, not_applied=caused_by(NOT_SENT))
+
+
+NO_PROOF = {
+    "boto3's retry": (partial(by_ses, tries=2), LOST, THROTTLING),
+    "twilio's retry": (partial(by_twilio, retries=urllib3.Retry(1, allowed_methods=None)), LOST, TOO_MANY),
+    "twilio's async retry": (partial(by_twilio_async, retries=2), BROKEN, TOO_MANY),
+    "the function's retry": (tries_twice, LOST, TOO_MANY),
+    "twilio's read": (lambda url: messages(url).create(to="+1").fetch(), SENT, TOO_MANY),
+    "sendgrid's read": (lambda url: SendGridAPIClient("key", host=url).client.messages.get(), TOO_MANY),
+    "resend's read": (partial(by_resend, reads=True), SENT, TOO_MANY),
+    "boto3's read": (partial(by_aws, "ses", "get_send_quota"), THROTTLING),
+    "a conflict": (by_twilio, (409, "{}")),
+}
+
+
+@pytest.mark.parametrize("case", NO_PROOF)
+async def test_a_refusal_that_may_follow_a_sent_message_holds_the_run(case: str, log: EffectLog) -> None:
+    assert await is_held(log, *NO_PROOF[case], not_applied=NOT_SENT)
