@@ -8,15 +8,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from effectlog._base.internals.of_clients import is_a
-
 _STATUS_FIELDS: Final = ("status_code", "http_status", "status", "code")
+_NO_STATUS: Final = {"aiosmtplib.errors", "aiohttp.http_exceptions"}
+"""Their ``code`` is an SMTP reply, or the 400 that aiohttp makes up for a response that it can't parse."""
 
 
 def status_of(error: BaseException) -> int | None:
     """Return the HTTP status of the response attached to an exception."""
-    if is_a(error, "aiosmtplib.SMTPException"):
-        return None  # Its ``code`` is an SMTP reply, in which 5xx is a refusal.
+    if any(type(one).__module__ in _NO_STATUS for one in (error, attribute(error, "__cause__"))):
+        return None
     response = attribute(error, "response")
     owners = (response, error)
     candidates = [attribute(owner, name) for owner in owners for name in _STATUS_FIELDS]
@@ -37,7 +37,7 @@ def headers_of(error: BaseException) -> dict[str, str]:
     response = attribute(error, "response")
     named = attribute(response, "headers") or attribute(error, "headers")
     headers: Any = named or aws_metadata(response).get("HTTPHeaders")
-    if not (isinstance(headers, Mapping) or is_a(headers, "email.Message")):  # urllib's are a Message.
+    if not hasattr(type(headers), "items"):  # urllib's are no Mapping.
         return {}
     return {str(name).lower(): str(value) for name, value in headers.items()}
 

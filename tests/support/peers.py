@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+import ssl
 import struct
 import threading
 from collections.abc import Iterator
@@ -122,10 +123,11 @@ def vanishing() -> Iterator[int]:
         thread.join()
 
 
-def smtp(**replies: str) -> Any:
+def smtp(tls: ssl.SSLContext | None = None, **replies: str | None) -> Any:
     """An SMTP server that accepts everything, but for the commands given a reply here.
 
-    ``greeting`` and ``end`` (of the data) count as commands; an empty reply hangs up.
+    ``greeting`` and ``end`` (of the data) count as commands; an empty reply hangs up, and None is silence.
+    ``tls`` is for the handshake after STARTTLS, with which the talk ends.
     """
 
     def talk(connection: socket.socket) -> None:
@@ -133,7 +135,9 @@ def smtp(**replies: str) -> Any:
 
         def say(command: str, usual: str) -> bool:
             reply = replies.get(command, usual)
-            if reply:
+            if reply is None:
+                stream.read()
+            elif reply:
                 stream.write(reply.encode() + b"\r\n")
             else:
                 connection.shutdown(socket.SHUT_RDWR)
@@ -144,6 +148,9 @@ def smtp(**replies: str) -> Any:
         while line := stream.readline():
             command = line.split()[0].decode().lower()
             if not say(command, {"data": "354 go on", "quit": "221 bye"}.get(command, "250 ok")):
+                return
+            if command == "starttls" and tls:
+                tls.wrap_socket(connection.dup(), server_side=True).close()
                 return
             if command == "data" and replies.get("data", "354")[0] == "3":
                 while stream.readline() != b".\r\n":

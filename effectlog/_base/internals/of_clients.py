@@ -3,7 +3,9 @@
 The exception doesn't mention earlier redirects or retries. The client's functions track both in local
 variables, which remain accessible through the traceback.
 
-Invariant: a client function whose local variables are not as expected never proves that nothing was sent.
+Invariant: if a client renames a function or variable, a failure to connect after its redirect or retry stays
+a doubt. That doesn't hold for httplib2, LMTP, a redirect to an invalid URL or a retry in an ``except`` block.
+There, only tests with the new release reveal a rename. A retry loop that isn't listed here is never seen.
 """
 
 from __future__ import annotations
@@ -12,7 +14,9 @@ from collections.abc import Callable, Iterator, Mapping
 from types import FrameType
 from typing import Any, Final
 
-_SAME: Final = {"httpx2": "httpx", "aiobotocore": "botocore"}
+from effectlog._base.http_errors import status_of
+
+_SAME: Final = {"httpx2": "httpx", "httpcore2": "httpcore", "aiobotocore": "botocore"}
 """Maps forks and ports to the original package, whose function names they share."""
 _TRACEBACK_PLACEHOLDERS: Final = {"_RemoteTraceback", "RemoteTraceback", "ExecutionFailed"}
 """Classes that process and interpreter pools substitute for a traceback, which they can't transfer."""
@@ -24,13 +28,30 @@ _MAY_HAVE_ARRIVED: Final = {
     "httpx.RemoteProtocolError",
     *(f"aiohttp.{name}" for name in ("ServerDisconnectedError", "ClientOSError", "ClientPayloadError")),
     "aiohttp.SocketTimeoutError",
-    *(f"requests.{name}" for name in ("ReadTimeout", "ChunkedEncodingError")),
+    *(f"requests.{name}" for name in ("ReadTimeout", "ChunkedEncodingError", "RetryError")),
+    *(f"urllib3.{name}" for name in ("ProtocolError", "ReadTimeoutError", "SSLError", "InvalidHeader")),
     *(f"botocore.{name}" for name in ("ReadTimeoutError", "ConnectionClosedError")),
     "http.RemoteDisconnected",
     "smtplib.SMTPServerDisconnected",
-    "aiosmtplib.SMTPServerDisconnected",
+    *(f"aiosmtplib.{name}" for name in ("SMTPServerDisconnected", "SMTPReadTimeoutError")),
 }
-"""Exceptions that clients raise for a lost response, and never for a failure to connect."""
+"""Exceptions that clients raise for a lost response."""
+_IO: Final = {
+    "http": ("send", "getresponse", "read"),
+    "httpcore": ("write", "read"),
+    "aiohttp": ("start", "read"),
+}
+"""Functions that use an open connection. They may pass a reset, a timeout or a TLS error on as it is."""
+_WRAPPERS: Final = (
+    "requests.RequestException",
+    "urllib3.HTTPError",
+    "urllib.URLError",
+    "botocore.BotoCoreError",
+)
+_NO_CONNECTION: Final = ("urllib3.NewConnectionError", "urllib3.ConnectTimeoutError", "socket.gaierror")
+_CONNECTS: Final = ("connect", "_create_connection", "ehlo", "helo", "starttls", "login")
+_REPEATERS: Final = {"urllib3", "tenacity", "aiohttp_retry", "xmlrpc"}
+"""Packages that retry above or below the client. If an error passed through one, its count must be read."""
 
 
 def _package_of(module: str) -> str:
@@ -64,7 +85,7 @@ def _aiohttp_had_sent(seen: Mapping[str, Any]) -> bool:
 
 
 def _urllib3_had_sent(seen: Mapping[str, Any]) -> bool:
-    return any(not is_a(past.error, *NEVER_CONNECTED) for past in seen["retries"].history)
+    return any(not failed_to_connect(past.error) for past in seen["retries"].history)
 
 
 def _lmtp_had_sent(seen: Mapping[str, Any]) -> bool:
@@ -73,19 +94,13 @@ def _lmtp_had_sent(seen: Mapping[str, Any]) -> bool:
     return several and is_a(seen["self"], "smtplib.LMTP")
 
 
-NEVER_CONNECTED: Final = (
-    "urllib3.NewConnectionError",
-    "urllib3.NameResolutionError",
-    "urllib3.ConnectTimeoutError",
-)
-"""Exceptions that urllib3 raises when it fails to connect, before it has sent anything."""
-
 _HAD_SENT: Final[dict[tuple[str, str], Callable[[Mapping[str, Any]], bool]]] = {
     ("httpx", "_send_handling_redirects"): _httpx_had_sent,
     ("aiohttp", "_request"): _aiohttp_had_sent,
     ("requests", "send"): _had_response("r"),
     ("requests", "resolve_redirects"): lambda _: True,
     ("urllib", "open"): _had_response("response"),
+    ("urllib", "error"): lambda _: True,
     ("urllib3", "urlopen"): _urllib3_had_sent,
     ("botocore", "_send_request"): lambda seen: seen["attempts"] > 1,
     ("stripe", "_request_with_retries_internal"): lambda seen: seen["num_retries"] > 0,
@@ -94,6 +109,7 @@ _HAD_SENT: Final[dict[tuple[str, str], Callable[[Mapping[str, Any]], bool]]] = {
     ("smtplib", "sendmail"): _lmtp_had_sent,
     ("httplib2", "_request"): _had_response("response"),
     ("httplib2", "_conn_request"): lambda seen: seen["seen_bad_status_line"] or seen["i"] > 1,
+    ("aiohttp_retry", "_do_request"): lambda seen: seen["current_attempt"] > 1,
     ("tenacity", "iter"): lambda seen: seen["retry_state"].attempt_number > 1,
 }
 """Maps client functions that redirect or retry to a check of their locals for an earlier request."""
@@ -105,37 +121,60 @@ def is_first(error: BaseException, client: str = "") -> bool:
     For connection errors, ``client`` names the package whose stack frames must confirm this. An error with no
     frames from that package is assumed to be raised manually, and is judged by its class.
 
-    No client's exception says whether an earlier request went out. If a client renames its functions or
-    variables, its connection errors no longer prove anything, and the effect is in doubt. Tested in
-    ``test_unsent_requests.py``.
+    No client's exception says whether an earlier request went out. Tested in ``test_failure_table.py``.
     """
     if type(error.__cause__).__name__ in _TRACEBACK_PLACEHOLDERS or _is_second_try(error):
         return False
-    passed, known = False, False
+    modules = {frame.f_globals.get("__name__", "") for frame in _frames(error)}
+    found = _had_sent(error)
+    if modules & _BRINGS_NO_TRACEBACK or found[True] or (client and found[None]):
+        return False
+    return {client, *_REPEATERS} & set(map(_package_of, modules - {""})) <= found[False]
+
+
+def _had_sent(error: BaseException) -> dict[bool | None, set[str]]:
+    """Sort the traceback's packages by whether they had sent a request. None means unreadable variables."""
+    found: dict[bool | None, set[str]] = {True: set(), False: set(), None: set()}
     for frame in _frames(error):
-        module = frame.f_globals.get("__name__", "")
-        if module in _BRINGS_NO_TRACEBACK:
-            return False
-        package = _package_of(module)
-        passed = passed or package == client
-        had_sent = _HAD_SENT.get((package, frame.f_code.co_name))
-        if had_sent is None:
-            continue
-        known = known or package == client
-        try:
-            if had_sent(frame.f_locals):
-                return False
-        except (LookupError, TypeError, AttributeError):
-            if client:
-                return False
-    return known or not passed
+        package = _package_of(frame.f_globals.get("__name__", ""))
+        if check := _HAD_SENT.get((package, frame.f_code.co_name)):
+            try:
+                found[bool(check(frame.f_locals))].add(package)
+            except (LookupError, TypeError, AttributeError):
+                found[None].add(package)
+    return found
+
+
+def failed_to_connect(error: BaseException | None) -> bool:
+    """Whether this one try ended while it connected, which includes a tunnel, TLS and an SMTP login.
+
+    These clients raise the same classes for a lost response. If one renames its functions, the effect is in
+    doubt. Tested in ``test_failure_table.py``.
+    """
+    return any(
+        is_a(one, *_NO_CONNECTION)
+        or any(raised_in(one, client, *_CONNECTS) for client in ("http", "urllib3", "smtplib", "aiosmtplib"))
+        for one in _layers(error)
+        if not raised_in(one, "aiosmtplib", "quit", "rset", "noop")  # They may greet again after the mail.
+    )
+
+
+def _layers(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield the error and those that its client has wrapped in it."""
+    while error is not None:
+        yield error
+        if not is_a(error, *_WRAPPERS):
+            return
+        parts = (*error.args, (vars(error).get("kwargs") or {}).get("error"), vars(error).get("reason"))
+        cause = error.__cause__ if is_a(error, "urllib3.ReadTimeoutError") else None
+        error = next((part for part in parts if isinstance(part, BaseException)), cause)
 
 
 def raised_in(error: BaseException, package: str, *functions: str) -> bool:
     """Whether the error came out of one of these functions of the package.
 
     A client raises the same classes before and after it sends. If it renames the functions, the effect is in
-    doubt. Tested in ``test_unsent_requests.py``.
+    doubt. Tested in ``test_failure_table.py``.
     """
     frames = (frame for frame in _frames(error) if frame.f_code.co_name in functions)
     return any(_package_of(frame.f_globals.get("__name__", "")) == package for frame in frames)
@@ -177,12 +216,13 @@ def _is_second_try(error: BaseException) -> bool:
 
 
 def _may_have_arrived(error: BaseException) -> bool:
-    wrapped = error.args[0] if error.args else None
-    lost = name_of(type(error)) in _MAY_HAVE_ARRIVED or (
-        is_a(error, "requests.ConnectionError") and is_a(wrapped, "urllib3.ProtocolError")
+    if (status := status_of(error)) is None and any(_had_sent(one)[True] for one in _layers(error)):
+        return True
+    lost = (status or 0) >= 500 or any(  # noqa: PLR2004 - HTTP
+        name_of(type(one)) in _MAY_HAVE_ARRIVED or any(raised_in(one, at, *_IO[at]) for at in _IO)
+        for one in _layers(error)
     )
-    lost = lost or raised_in(error, "http", "getresponse")  # urllib passes a reset or a timeout on as it is.
-    return lost and not _methods(error) <= _READ_ONLY
+    return lost and not failed_to_connect(error) and not _methods(error) <= _READ_ONLY
 
 
 def _methods(error: BaseException) -> set[str]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, NoReturn, cast
 
-from effectlog._base.internals.of_clients import NEVER_CONNECTED, is_a, is_first, name_of, raised_in
+from effectlog._base.internals.of_clients import failed_to_connect, is_a, is_first, name_of, raised_in
 
 Proof = Callable[[BaseException], bool]
 
@@ -73,48 +73,48 @@ NOT_SENT_AIOHTTP: Final = _group(
     {
         "aiohttp.ClientConnectorError": _by_aiohttp,
         "aiohttp.ConnectionTimeoutError": _by_aiohttp,
+        "aiohttp.ClientHttpProxyError": _by_aiohttp,
+        "aiohttp.NonHttpUrlClientError": is_first,
         "aiohttp.InvalidURL": is_first,
     },
 )
 
 
-def _connection_failed(wrapped: Any) -> bool:
-    """Whether the wrapped error is a failure to connect or to resolve a host name."""
-    while is_a(wrapped, "urllib3.MaxRetryError", "urllib3.ProxyError"):
-        wrapped = getattr(wrapped, "reason", None) or getattr(wrapped, "original_error", None)
-    return is_a(wrapped, *NEVER_CONNECTED, "socket.gaierror") or isinstance(
-        wrapped, (NOT_SENT_HTTPX, NOT_SENT_AIOHTTP)
-    )
+def _not_connected(error: BaseException) -> bool:
+    return failed_to_connect(error) and is_first(error)
 
 
 def _by_requests(error: BaseException) -> bool:
     wrapped = error.args[0] if error.args else None
     if not isinstance(wrapped, BaseException):
         return is_a(error, "requests.ConnectTimeout") and is_first(error, "requests")
-    return _connection_failed(wrapped) and is_first(wrapped) and is_first(error, "requests")
+    return _not_connected(wrapped) and is_first(error, "requests")
 
 
 NOT_SENT_REQUESTS: Final = _group(
     "NOT_SENT_REQUESTS",
-    "requests could not connect, or never tried to.",
+    "requests or urllib3 could not connect, or never tried to.",
     {
         "requests.ConnectionError": _by_requests,
+        "requests.ReadTimeout": _by_requests,  # Also raised for a timeout in the TLS handshake.
+        "urllib3.HTTPError": _not_connected,
         "requests.MissingSchema": is_first,
         "requests.InvalidSchema": is_first,
         "requests.InvalidURL": is_first,
-        "requests.InvalidHeader": is_first,
+        # Out of ``send``, it is about a header of the response.
+        "requests.InvalidHeader": lambda error: is_first(error) and not raised_in(error, "requests", "send"),
     },
 )
 
 
 def _by_urllib(error: BaseException) -> bool:
-    reason = getattr(error, "reason", None)
-    return is_a(reason, "builtins.ConnectionRefusedError", "socket.gaierror") and is_first(error, "urllib")
+    refused = isinstance(getattr(error, "reason", None), ConnectionRefusedError)
+    return (refused or failed_to_connect(error)) and is_first(error, "urllib")
 
 
 NOT_SENT_SOCKET: Final = _group(
     "NOT_SENT_SOCKET",
-    "The host refused the connection, or its name did not resolve. Also matches urllib's wrapper errors.",
+    "The host refused the connection, its name did not resolve, or urllib could not connect.",
     {
         "builtins.ConnectionRefusedError": is_first,
         "socket.gaierror": is_first,
@@ -128,7 +128,8 @@ def _smtp_data_refused(error: BaseException) -> bool:
 
 
 def _smtp_not_connected(error: BaseException) -> bool:
-    return raised_in(error, "smtplib", "connect", "ehlo", "helo", "starttls", "login") and is_first(error)
+    early = ("connect", "ehlo", "helo", "starttls", "login")
+    return any(raised_in(error, by, *early) for by in ("smtplib", "aiosmtplib")) and _not_connected(error)
 
 
 def _code(error: BaseException) -> int:
@@ -140,7 +141,7 @@ NOT_SENT_SMTP: Final = _group(
     "NOT_SENT_SMTP",
     "The SMTP server refused the message, even temporarily, or was not reached (smtplib, aiosmtplib).\n\n"
     "Matches if all recipients were refused; a partial refusal raises no exception. A disconnect or a\n"
-    "timeout matches only up to smtplib's login, because later the server may have accepted the message.",
+    "timeout matches only up to the login, because later the server may have accepted the message.",
     {
         "builtins.OSError": _smtp_not_connected,
         "smtplib.SMTPConnectError": is_first,
@@ -150,6 +151,9 @@ NOT_SENT_SMTP: Final = _group(
         "smtplib.SMTPRecipientsRefused": is_first,
         "smtplib.SMTPNotSupportedError": is_first,
         "smtplib.SMTPDataError": _smtp_data_refused,
+        "aiosmtplib.SMTPException": _smtp_not_connected,
+        "aiosmtplib.SMTPNotSupported": is_first,
+        "aiosmtplib.SMTPRecipientRefused": is_first,
         "aiosmtplib.SMTPConnectError": is_first,
         "aiosmtplib.SMTPHeloError": is_first,
         "aiosmtplib.SMTPAuthenticationError": is_first,
@@ -166,7 +170,7 @@ def smtp_codes(error: BaseException) -> Iterator[int]:
     if is_a(error, "smtplib.SMTPRecipientsRefused") and isinstance(error.args[0], dict):
         yield from (answer[0] for answer in error.args[0].values())
     else:
-        yield _code(error)
+        yield from map(_code, error.args[0] if is_a(error, "aiosmtplib.SMTPRecipientsRefused") else [error])
 
 
 def _smtp_permanent(error: BaseException) -> bool:
@@ -178,10 +182,9 @@ REFUSED_SMTP: Final = _group(
     "REFUSED_SMTP",
     "For ``final=``: the SMTP server permanently refused (5xx) the sender, all recipients or the data.",
     {
-        "smtplib.SMTPSenderRefused": _smtp_permanent,
-        "smtplib.SMTPRecipientsRefused": _smtp_permanent,
-        "smtplib.SMTPDataError": _smtp_permanent,
-        "aiosmtplib.SMTPDataError": _smtp_permanent,
+        f"{client}.{name}": _smtp_permanent
+        for client in ("smtplib", "aiosmtplib")
+        for name in ("SMTPSenderRefused", "SMTPRecipientsRefused", "SMTPDataError")
     },
 )
 
@@ -189,7 +192,9 @@ REFUSED_SMTP: Final = _group(
 def _by_botocore(error: BaseException) -> bool:
     """Whether connecting failed. botocore uses the same classes for other failures, as behind a proxy."""
     wrapped = getattr(error, "kwargs", {}).get("error")
-    return is_first(error, "botocore") and (wrapped is None or _connection_failed(wrapped))
+    mocked = wrapped is None and not is_a(error, "botocore.HTTPClientError", "botocore.SSLError")
+    unsent = mocked or failed_to_connect(wrapped) or isinstance(wrapped, (NOT_SENT_HTTPX, NOT_SENT_AIOHTTP))
+    return unsent and is_first(error, "botocore")
 
 
 NOT_SENT_BOTOCORE: Final = _group(
@@ -201,6 +206,8 @@ NOT_SENT_BOTOCORE: Final = _group(
         "botocore.EndpointConnectionError": _by_botocore,
         "botocore.ConnectTimeoutError": _by_botocore,
         "botocore.ProxyConnectionError": _by_botocore,
+        "botocore.SSLError": _by_botocore,
+        "botocore.HTTPClientError": _by_botocore,
         "botocore.NoCredentialsError": is_first,
         "botocore.PartialCredentialsError": is_first,
         "botocore.NoRegionError": is_first,
@@ -216,8 +223,7 @@ def _by_stripe(error: BaseException) -> bool:
 
 def never_connected(error: object) -> bool:
     """Whether the one try that has raised this error of Stripe's SDK failed to connect."""
-    groups = (NOT_SENT_HTTPX, NOT_SENT_REQUESTS, NOT_SENT_AIOHTTP, NOT_SENT_SOCKET)
-    return isinstance(error, Exception) and any(isinstance(cause, groups) for cause in _causes(error))
+    return isinstance(error, Exception) and isinstance(error.__cause__, WRAPS_NOT_SENT)
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:

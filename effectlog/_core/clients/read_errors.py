@@ -12,7 +12,7 @@ from email.utils import parsedate_to_datetime
 from typing import Any, Final
 
 from effectlog._base.http_errors import headers_of, status_of
-from effectlog._base.internals.of_clients import is_a
+from effectlog._base.internals.of_clients import failed_to_connect, is_a, raised_in
 from effectlog._core.clients.failures import smtp_codes
 from effectlog.errors import SlowDown
 
@@ -22,8 +22,15 @@ from effectlog.errors import SlowDown
 
 _CHAIN: Final = 8
 _SERVER_ERROR: Final = 500
-_NO_RESPONSE: Final = ("httpx.TransportError", "aiohttp.ClientConnectionError")
-"""Client errors for a missing response, which don't always wrap a built-in connection error."""
+_NO_RESPONSE: Final = (
+    "builtins.ConnectionError",
+    "builtins.TimeoutError",
+    "httpx.TransportError",
+    "aiohttp.ClientConnectionError",
+    "ssl.SSLError",
+    "urllib3.SSLError",
+)
+"""Errors for a missing response. A client's own don't always wrap a built-in connection error."""
 
 
 def may_be_5xx(error: BaseException, *, seen: int | None = None) -> bool:
@@ -40,7 +47,9 @@ def may_be_5xx(error: BaseException, *, seen: int | None = None) -> bool:
         status = status_of(cause)
         if status is not None:
             return status >= _SERVER_ERROR
-        if isinstance(cause, ConnectionError | TimeoutError) or is_a(cause, *_NO_RESPONSE):
+        if any(raised_in(cause, client, "read", "aread") for client in ("httpx", "http")):
+            break  # The body broke off, and the error doesn't keep the status.
+        if is_a(cause, *_NO_RESPONSE) or failed_to_connect(cause):
             return False
     return seen is None
 
@@ -58,10 +67,8 @@ def _chain(error: BaseException | None) -> Iterator[BaseException]:
 
 _UNREACHABLE: Final = (
     *_NO_RESPONSE,
-    "builtins.ConnectionError",
-    "builtins.TimeoutError",
-    "socket.gaierror",
-    "ssl.SSLError",
+    "http.BadStatusLine",
+    "aiohttp.BadHttpMessage",
     "asyncio.IncompleteReadError",
     "http.IncompleteRead",
     "aiohttp.ClientPayloadError",
@@ -96,6 +103,8 @@ def is_down(error: BaseException, *, seen: int | None = None) -> bool | None:
             return all(code in _SMTP_DOWN for code in smtp_codes(cause))
         if (status := status_of(cause)) is not None:
             return status >= _SERVER_ERROR
+        if is_a(cause, "urllib.URLError", "socket.gaierror") and failed_to_connect(cause):
+            return True
     return None if seen is None else seen >= _SERVER_ERROR
 
 

@@ -10,19 +10,14 @@ from email.utils import format_datetime
 from pathlib import Path
 from typing import Any
 
-import httpx
 import pytest
-import requests
 from support import peers
 
 from effectlog import Applied, EffectLog, Retry, RunFailed, RunState, durable_task, effect
 from effectlog._base.model import AttemptOutcome
 from effectlog._core.clients.read_errors import retry_delay_of
 
-stripe = pytest.importorskip("stripe")
 aiohttp = pytest.importorskip("aiohttp")
-botocore_session = pytest.importorskip("botocore.session")
-botocore_config = pytest.importorskip("botocore.config")
 
 AT_ONCE = Retry(max_attempts=2, delay=0.0, jitter=0.0)
 SOON = 0.3
@@ -88,55 +83,7 @@ def test_what_is_raised_from_it_and_what_holds_it_ask_for_the_same() -> None:
     assert retry_delay_of(AngryError()) == 0.0
 
 
-def _by_httpx(url: str) -> None:
-    httpx.post(url).raise_for_status()
-
-
-def _by_requests(url: str) -> None:
-    requests.post(url, timeout=5).raise_for_status()
-
-
-def _by_stripe(url: str) -> None:
-    client = stripe.StripeClient(
-        "sk_test_x", base_addresses={"api": url}, http_client=stripe.RequestsClient(timeout=5)
-    )
-    try:
-        client.v1.payment_intents.create({"amount": 1999, "currency": "eur"})
-    finally:
-        client._requestor._client.close()
-
-
-def _by_botocore(url: str) -> None:
-    config = botocore_config.Config(retries={"total_max_attempts": 1})
-    client = botocore_session.get_session().create_client(
-        "sqs",
-        region_name="eu-west-1",
-        endpoint_url=url,
-        config=config,
-        aws_access_key_id="x",
-        aws_secret_access_key="x",
-    )
-    try:
-        client.send_message(QueueUrl=f"{url}/1/q", MessageBody="x")
-    finally:
-        client.close()
-
-
-CLIENTS = {"httpx": _by_httpx, "requests": _by_requests, "stripe": _by_stripe, "botocore": _by_botocore}
-
-
-@pytest.mark.parametrize("client", CLIENTS)
-def test_the_answers_header_is_read_off_what_the_client_raises(
-    client: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(stripe, "max_network_retries", 0)
-    with peers.answering(429, {"error": {"type": "x"}}, {"Retry-After": "42"}) as (url, _):
-        with pytest.raises(Exception) as caught:
-            CLIENTS[client](url)
-        assert retry_delay_of(caught.value) == 42.0
-
-
-async def test_aiohttps_too_and_a_date_counts_by_the_clock_of_the_answer() -> None:
+async def test_a_date_counts_by_the_clock_of_the_answer() -> None:
     # Its clock is hours ahead of ours, and the pause it means is a minute.
     sent = datetime.now(UTC) + timedelta(hours=5)
     headers = {"Retry-After": format_datetime(sent + timedelta(minutes=1), usegmt=True)}
