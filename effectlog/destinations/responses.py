@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from effectlog._base.contract import Verdict
 from effectlog._base.http_errors import attribute, aws_metadata, headers_of, status_of
+from effectlog._base.internals.of_clients import answers_a_repeat
 
 # The fields in which providers put machine-readable codes: type and code at Stripe, name and issue at PayPal,
 # reason at GoCardless, errorCode at Adyen, legacyCode at Braintree, Code at AWS.
@@ -104,6 +105,8 @@ def read_answer(error: BaseException) -> Answer:
         with suppress(Exception):  # any property of a client's exception may raise
             answer = _read_one(cause)
             if answer.status is not None:
+                if not answer.retries and any(map(answers_a_repeat, (error, cause))):
+                    answer = replace(answer, retries=1)
                 return answer if coded is None else _joined(coded, answer)
             if answer.codes and coded is None:
                 coded = answer

@@ -235,8 +235,6 @@ DIFFERS: list[tuple[str, tuple[str, ...], dict[str, Any] | None]] = [
     ("httpx httpx-async httpx2 httpx2-async stripe-httpx", ("no HTTP",), {"may_be_5xx": False}),
     # Only aiohttp reports the proxy's status.
     ("aiohttp stripe-aiohttp", ("tunnel",), {"status": 403, "outage": ANY}),
-    # Their errors have no history.
-    ("urllib sendgrid", ("303, 401",), {"after_another": False}),
     # Its error keeps no headers.
     ("twilio", STATUSES, {"retry_after": 0}),
 ]
@@ -280,6 +278,16 @@ def test_a_refused_retry_proves_nothing_of_the_try_before(client: str) -> None:
     assert not isinstance(error, (NOT_SENT, WRAPS_NOT_SENT)), repr(error)
     with to(peers.refusing) as call:
         assert isinstance(raised(REPEATING[client], call), NOT_SENT)
+
+
+@pytest.mark.parametrize("client", ["requests", "botocore", "tenacity", "tenacity-loop", "aiohttp-retry"])
+@pytest.mark.parametrize("first", [b"", reply(500)], ids=["lost", "500"])
+def test_a_429_to_a_retry_proves_nothing_of_the_try_before(client: str, first: bytes) -> None:
+    """The errors of Twilio, Stripe and aiohttp keep no trace of their own retries."""
+    for replies in ([first, reply(429)], [reply(429)]):
+        with saying(*replies, tries=len(replies)) as call:
+            answer = read_answer(raised(REPEATING[client], call))
+        assert (answer.status, answer.retries) == (429, len(replies) - 1)
 
 
 @pytest.mark.parametrize("failure", ["refused", "untrusted certificate"])

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping
 from types import FrameType
 from typing import Any, Final
 
-from effectlog._base.http_errors import status_of
+from effectlog._base.http_errors import attribute, status_of
 
 _SAME: Final = {"httpx2": "httpx", "httpcore2": "httpcore", "aiobotocore": "botocore"}
 """Maps forks and ports to the original package, whose function names they share."""
@@ -143,6 +143,20 @@ def _had_sent(error: BaseException) -> dict[bool | None, set[str]]:
             except (LookupError, TypeError, AttributeError):
                 found[None].add(package)
     return found
+
+
+def answers_a_repeat(error: BaseException) -> bool:
+    """Whether the response in this error follows a redirect or retry that its ``history`` doesn't show.
+
+    After a rename in a client, the response counts as the first. Tested in ``test_failure_table.py``.
+    """
+    retries = attribute(attribute(attribute(error, "response"), "raw"), "retries")
+    return (
+        (is_a(retries, "urllib3.Retry") and _urllib3_had_sent({"retries": retries}))
+        or any(raised_in(one, "urllib", "http_error_302") for one in (error, wrapped_by(error) or error))
+        or bool(_had_sent(error)[True] & _REPEATERS)
+        or (status_of(error) in range(500) and _is_second_try(error))  # A 5xx may only wrap its own response.
+    )
 
 
 def failed_to_connect(error: BaseException | None) -> bool:
