@@ -57,3 +57,12 @@ def test_only_the_switch_stops_copies_after_a_lost_answer(
 def test_a_refused_connection_holds_no_run(tmp_path: Any, sdk: str) -> None:
     with peers.refusing() as port, EffectLog(tmp_path / "runs.db"), pytest.raises(RunFailed, match="refused"):
         notify(sdk, port, True)
+
+
+@pytest.mark.parametrize("sdk", SENDERS)
+def test_a_refused_retry_after_a_lost_answer_stays_a_doubt(
+    tmp_path: Any, monkeypatch: pytest.MonkeyPatch, sdk: str
+) -> None:
+    monkeypatch.setattr(RetryPolicy, "calculate_delay", lambda *_: 0)
+    with peers.vanishing() as port, EffectLog(tmp_path / "runs.db"), pytest.raises(RunHeld):
+        notify(sdk, port, False)

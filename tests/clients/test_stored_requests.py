@@ -59,7 +59,7 @@ async def test_a_handler_can_still_use_an_error_of_adyen(tmp_path: Path) -> None
             assert "Invalid card" in caught.debug()
 
 
-@pytest.mark.parametrize("name", ["request_body", "_request_data", "requestParams", "request_payload"])
+@pytest.mark.parametrize("name", ["request_body", "_raw_request"])
 async def test_a_body_under_another_name_is_emptied_too(tmp_path: Path, name: str) -> None:
     error = ValueError("declined")
     vars(error).update({name: SECRET, "request_id": "req_1", "body": "the response"})

@@ -65,7 +65,6 @@ LISTED_SKIPS = {
     "tasks begin eagerly since Python 3.12": "*",
     "threads can inherit a context since Python 3.14": "suite 3.12 3.13",
     "a sync agent can't call an async tool": "*",
-    "urllib raises the same error after a lost answer": "*",
     "Windows": "windows",
     "only Linux ": "windows macos",
     "before PostgreSQL 16 the plan for any arguments can't be asked for": "oldest-postgres",

@@ -4,8 +4,9 @@ The exception doesn't mention earlier redirects or retries. The client's functio
 variables, which remain accessible through the traceback.
 
 Invariant: if a client renames a function or variable, a failure to connect after its redirect or retry stays
-a doubt. That doesn't hold for httplib2, LMTP, a redirect to an invalid URL or a retry in an ``except`` block.
-There, only tests with the new release reveal a rename. A retry loop that isn't listed here is never seen.
+a doubt. That doesn't hold for httplib2, LMTP, Mailgun, Slack, a redirect to an invalid URL or a retry in an
+``except`` block. There, only tests with the new release reveal a rename. A retry loop that isn't listed here
+is never seen.
 """
 
 from __future__ import annotations
@@ -111,6 +112,11 @@ _HAD_SENT: Final[dict[tuple[str, str], Callable[[Mapping[str, Any]], bool]]] = {
     ("httplib2", "_conn_request"): lambda seen: seen["seen_bad_status_line"] or seen["i"] > 1,
     ("aiohttp_retry", "_do_request"): lambda seen: seen["current_attempt"] > 1,
     ("tenacity", "iter"): lambda seen: seen["retry_state"].attempt_number > 1,
+    ("mailgun", "api_call"): lambda seen: seen.get("attempt", 0) > 0,
+    **{
+        ("slack_sdk", function): lambda seen: seen["retry_state"].current_attempt > 0
+        for function in ("_perform_urllib_http_request", "_perform_http_request", "_request_with_session")
+    },
 }
 """Maps client functions that redirect or retry to a check of their locals for an earlier request."""
 

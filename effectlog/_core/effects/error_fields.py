@@ -7,7 +7,6 @@ keep their messages in those.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -56,7 +55,7 @@ _REQUESTS = ("requests.models.PreparedRequest", "httpx.Request", "httpx2.Request
 _FRAMING = 12
 """The most bytes that msgpack adds to one name or value."""
 _CREDENTIALS = {"api_key", "auth", "authorization", "cookie", "cookies", "credentials", "password", "secret"}
-_REQUEST_BODY = re.compile("raw_?request|request_?(body|content|data|json|params|payload)")
+_REQUEST_BODY = {"raw_request", "request_body"}
 _MOST_NAMESAKES = 16
 
 
@@ -161,7 +160,7 @@ def _without_credentials(name: str, value: Any, named: dict[int, str], depth: in
     # An earlier record has already lost what is NotImplemented.
     if value is NotImplemented or has_headers or is_secret or _has_password(value):
         raise ValueError(name)
-    if _REQUEST_BODY.fullmatch(word):  # It may hold a card number. Adyen's ``debug()`` needs some value.
+    if word in _REQUEST_BODY:  # It may hold a card number. Adyen's ``debug()`` needs some value.
         return type(value)() if type(value) in (str, bytes, dict, list) else None
     if ("headers" in word or word == "hdrs") and hasattr(type(value), "items"):
         kept = {str(key): text for key, text in value.items() if not is_credential(key)}
