@@ -14,6 +14,9 @@ retrying after a lost response. Groups detect both cases from the traceback, as 
 
 No ``NOT_SENT`` group matches a failure that can occur after the first byte was sent, such as a read timeout,
 a connection reset, a malformed response or an SMTP disconnect after the login.
+
+An effect that declares ``NOT_SENT`` itself also takes a provider's refusal of its message as not applied. See
+"Refused messages" in ``docs/errors.md``.
 """
 
 from effectlog._core.clients.failures import (

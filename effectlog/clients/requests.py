@@ -14,6 +14,8 @@ from requests import PreparedRequest, Response, Session
 from requests.adapters import BaseAdapter, HTTPAdapter
 from urllib3 import Retry
 
+from effectlog._base.internals.of_clients import has_retries
+from effectlog._base.user_warnings import warn
 from effectlog._core.clients.one_request import Sending, is_token_request, key_header, read_while_sent
 from effectlog._core.context import current_request
 
@@ -67,10 +69,15 @@ class _Wrapper(EffectKeyAdapter):
     def __init__(self, adapter: BaseAdapter, default_header: str | None) -> None:
         own = adapter.__wrapped__ if isinstance(adapter, _Wrapper) else adapter
         vars(self).update(__wrapped__=own, _default_header=default_header, close=own.close)
+        inner = [one for one in vars(own).values() if isinstance(one, BaseAdapter)]
+        if any(map(has_retries, inner)) or ("send" in vars(own) and has_retries(own)):
+            warn(
+                f"carry_key can't turn off the retries of this {type(own).__name__}, so it may resend an "
+                "effect's request against its policy; create it with max_retries=0"
+            )
 
     def _next_adapter(self) -> Any:
-        retries = getattr(self, "max_retries", 0)
-        if current_request() is None or getattr(retries, "total", retries) == 0:
+        if current_request() is None or not has_retries(self.__wrapped__):
             return self.__wrapped__
         # A retry inside urllib3 would ignore "hold", and its response would hide a lost one.
         view: Any = object.__new__(_without_retries(self.__wrapped__.__class__))
@@ -83,6 +90,9 @@ class _Wrapper(EffectKeyAdapter):
     def __setattr__(self, name: str, value: Any) -> None:
         # Settings belong to the wrapped adapter. A spy on ``send`` would call itself there.
         object.__setattr__(self if name in ("send", "close") else self.__wrapped__, name, value)
+
+    def __delattr__(self, name: str) -> None:
+        object.__delattr__(self if name in vars(self) else self.__wrapped__, name)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _Wrapper, (self.__wrapped__, self._default_header)

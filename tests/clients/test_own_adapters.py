@@ -7,6 +7,7 @@ import pickle
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 from unittest import mock
 
@@ -15,7 +16,7 @@ import requests
 from requests.adapters import BaseAdapter, HTTPAdapter, Retry
 from support import peers
 
-from effectlog import EffectConflict
+from effectlog import EffectConflict, EffectLogWarning
 from effectlog._base.contract import EXAMPLE_OPERATION_ID as KEY
 from effectlog._core.context import Request, place
 from effectlog.clients.failures import NOT_SENT
@@ -112,6 +113,18 @@ def test_a_later_setting_reaches_the_adapter() -> None:
     mounted.max_retries = RETRIES
     assert isinstance(mounted, EffectKeyAdapter)
     assert own.max_retries is mounted.max_retries is RETRIES
+    with mock.patch.object(mounted, "max_retries", 7):
+        assert own.max_retries == 7
+    assert own.max_retries is RETRIES
+
+
+@pytest.mark.parametrize("way", ["send", "inner"])
+def test_retries_that_cannot_be_turned_off_warn(way: str) -> None:
+    own = HTTPAdapter(max_retries=RETRIES if way == "send" else 0)
+    setattr(own, way, partial(own.send, timeout=5) if way == "send" else HTTPAdapter(max_retries=RETRIES))
+    with pytest.warns(EffectLogWarning, match="max_retries=0") as seen:
+        carry_key(session_with(own))
+    assert [one.filename for one in seen] == [__file__]
 
 
 def test_a_spy_on_the_mounted_adapter_is_called_once() -> None:

@@ -51,7 +51,7 @@ _WRAPPERS: Final = (
 )
 _NO_CONNECTION: Final = ("urllib3.NewConnectionError", "urllib3.ConnectTimeoutError", "socket.gaierror")
 _CONNECTS: Final = ("connect", "_create_connection", "ehlo", "helo", "starttls", "login")
-_REPEATERS: Final = {"urllib3", "tenacity", "aiohttp_retry", "xmlrpc"}
+_REPEATERS: Final = {"urllib3", "tenacity", "backoff", "aiohttp_retry", "xmlrpc"}
 """Packages that retry above or below the client. If an error passed through one, its count must be read."""
 
 
@@ -112,6 +112,7 @@ _HAD_SENT: Final[dict[tuple[str, str], Callable[[Mapping[str, Any]], bool]]] = {
     ("httplib2", "_conn_request"): lambda seen: seen["seen_bad_status_line"] or seen["i"] > 1,
     ("aiohttp_retry", "_do_request"): lambda seen: seen["current_attempt"] > 1,
     ("tenacity", "iter"): lambda seen: seen["retry_state"].attempt_number > 1,
+    ("backoff", "retry"): lambda seen: seen["tries"] > 1,
     ("mailgun", "api_call"): lambda seen: seen.get("attempt", 0) > 0,
     **{
         ("slack_sdk", function): lambda seen: seen["retry_state"].current_attempt > 0
@@ -163,6 +164,15 @@ def answers_a_repeat(error: BaseException) -> bool:
         or bool(_had_sent(error)[True] & _REPEATERS)
         or (status_of(error) in range(500) and _is_second_try(error))  # A 5xx may only wrap its own response.
     )
+
+
+def has_retries(adapter: object) -> bool:
+    """Whether this adapter of requests lets urllib3 retry, which no SDK above it reports.
+
+    Tested in ``test_own_adapters.py``.
+    """
+    retries = getattr(adapter, "max_retries", 0)
+    return getattr(retries, "total", retries) != 0
 
 
 def failed_to_connect(error: BaseException | None) -> bool:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from effectlog._base.http_errors import attribute, aws_metadata, status_of
-from effectlog._base.internals.of_clients import _frames, is_a, is_first, raised_in
+from effectlog._base.internals.of_clients import _frames, has_retries, is_a, is_first, raised_in
 
 _REFUSALS: Final = (400, 401, 403, 404, 413, 422, 429)
 _AWS_SENDS: Final = ("SendEmail", "SendRawEmail", "SendTemplatedEmail", "SendMessage", "Publish")
@@ -24,7 +24,8 @@ def is_refused_message(error: Any) -> bool:
     if is_a(error, "python_http_client.HTTPError"):  # SendGrid's, which wraps that of urllib.
         return str(attribute(error.__context__, "url")).endswith("/mail/send")
     if is_a(error, "twilio.TwilioException"):
-        return attribute(error, "method") == "POST" and _twilio_tries_once(error)
+        creates = str(attribute(error, "uri")).endswith(("/Messages.json", "/Calls.json"))
+        return creates and attribute(error, "method") == "POST" and _twilio_tries_once(error)
     return is_a(error, "resend.ResendError") and raised_in(error, "resend", "send", "send_async")
 
 
@@ -35,5 +36,5 @@ def _twilio_tries_once(error: BaseException) -> bool:
             with suppress(AttributeError):
                 session = attribute(api, "domain").twilio.http_client.session
                 plain = session is None or is_a(session, "aiohttp.ClientSession")
-                return plain or all(one.max_retries.total == 0 for one in session.adapters.values())
+                return plain or not any(map(has_retries, session.adapters.values()))
     return False

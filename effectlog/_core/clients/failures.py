@@ -6,7 +6,14 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, NoReturn, cast
 
-from effectlog._base.internals.of_clients import failed_to_connect, is_a, is_first, name_of, raised_in
+from effectlog._base.internals.of_clients import (
+    failed_to_connect,
+    is_a,
+    is_first,
+    name_of,
+    raised_in,
+    wrapped_by,
+)
 
 Proof = Callable[[BaseException], bool]
 
@@ -97,6 +104,7 @@ NOT_SENT_REQUESTS: Final = _group(
     {
         "requests.ConnectionError": _by_requests,
         "requests.ReadTimeout": _by_requests,  # Also raised for a timeout in the TLS handshake.
+        "resend.ResendError": lambda error: is_first(error) and isinstance(wrapped_by(error), WRAPS_NOT_SENT),
         "urllib3.HTTPError": _not_connected,
         "requests.MissingSchema": is_first,
         "requests.InvalidSchema": is_first,

@@ -16,11 +16,12 @@ from effectlog._core.clients.failures import NOT_SENT, never_connected
 _UNAUTHORIZED, _DECLINED, _IN_FLIGHT = 401, 402, 409
 _REFUSALS: Final = {
     400: "stripe.InvalidRequestError",
+    401: "stripe.AuthenticationError",
     402: "stripe.CardError",
     404: "stripe.InvalidRequestError",
 }
-_NOT_PROCESSED: Final = (None, 401, 403, 429)
-"""No connection, a wrong API key, a missing permission, and a rate limit or lock timeout."""
+_NOT_PROCESSED: Final = (None, 403, 429)
+"""No connection, a missing permission, and a rate limit or lock timeout."""
 
 
 class Sent(Struct):

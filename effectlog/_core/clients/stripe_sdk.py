@@ -21,6 +21,7 @@ from urllib.parse import urlsplit
 from wrapt import register_post_import_hook
 
 from effectlog._base.contract import Destination
+from effectlog._base.internals.of_clients import has_retries
 from effectlog._base.user_warnings import warn
 from effectlog._core.clients.failures import never_connected
 from effectlog._core.clients.one_request import InventedKey, Sending
@@ -132,7 +133,8 @@ def _sending(
         key = headers[_HEADER] = _derive(here, method.upper(), sent, identity)
     elif key and not here.is_own_key(key) and not patch_sdk():
         key = InventedKey(key)  # This release's random keys are unmarked, and must not pass for the caller's.
-    sent.lost_try = not any(map(_note_retries, type(client).__mro__))
+    adapters = getattr(vars(client).get("_session"), "adapters", {}).values()
+    sent.lost_try = not any(map(_note_retries, type(client).__mro__)) or any(map(has_retries, adapters))
     sent.v1 = _is_v1(here.destination) and not sent.path.startswith("/v2/")
     sent.our_key = identity is not None or here.is_own_key(key)
 

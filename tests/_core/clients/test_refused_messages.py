@@ -10,12 +10,15 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
+import backoff
 import boto3
 import pytest
+import requests
 import resend
 import urllib3
 from botocore.config import Config
 from sendgrid import SendGridAPIClient
+from support import peers
 from support.own_log import log
 from support.scripted_server import scripted
 from twilio.http.async_http_client import AsyncTwilioHttpClient
@@ -24,6 +27,7 @@ from twilio.rest import Client
 
 from effectlog import EffectLog, RunFailed, RunHeld, caused_by, durable_task, effect
 from effectlog.clients.failures import NOT_SENT
+from effectlog.clients.requests import carry_key
 from effectlog.destinations import RESEND, SENDGRID, SES, SNS_FIFO, SQS_FIFO, TWILIO
 
 __all__ = ["log"]
@@ -89,6 +93,12 @@ def tries_twice(url: str) -> None:
         by_twilio(url)
 
 
+def pays_first(url: str) -> None:
+    with carry_key(requests.Session(), default_header="Idempotency-Key") as session:
+        session.post(url)
+    by_twilio(url)
+
+
 async def is_held(log: EffectLog, send: Callable[[str], Any], *answers: Any, **options: Any) -> bool:
     @durable_task(key="one", name=uuid.uuid4().hex, retry="caller")
     @effect(key="send", name=uuid.uuid4().hex, in_doubt="hold", **options)
@@ -124,6 +134,14 @@ async def test_a_refusal_is_not_applied_only_where_not_sent_is_declared(sdk: str
     assert await is_held(log, send, BROKEN, not_applied=NOT_SENT, destination=contract)
 
 
+@pytest.mark.parametrize("sdk", SDKS)
+async def test_a_refused_connection_is_not_sent(sdk: str, log: EffectLog) -> None:
+    with peers.refusing() as port:
+        assert not await is_held(
+            log, lambda _: SDKS[sdk][0](f"http://127.0.0.1:{port}"), not_applied=NOT_SENT
+        )
+
+
 async def test_a_wrapped_refusal_needs_caused_by(log: EffectLog) -> None:
     assert not await is_held(log, wrapped, TOO_MANY, not_applied=caused_by(KeyError, NOT_SENT))
     assert await is_held(log, wrapped, TOO_MANY, not_applied=(NOT_SENT, caused_by(KeyError)))
@@ -135,6 +153,14 @@ NO_PROOF = {
     "twilio's retry": (partial(by_twilio, retries=urllib3.Retry(1, allowed_methods=None)), LOST, TOO_MANY),
     "twilio's async retry": (partial(by_twilio_async, retries=2), BROKEN, TOO_MANY),
     "the function's retry": (tries_twice, LOST, TOO_MANY),
+    "backoff's retry": (
+        backoff.on_exception(backoff.constant, OSError, interval=0)(by_twilio),
+        LOST,
+        TOO_MANY,
+    ),
+    "a payment before": (pays_first, SENT, TOO_MANY),
+    "twilio's update": (lambda url: messages(url).create(to="+1").update(body=""), SENT, TOO_MANY),
+    "resend's lost answer": (by_resend, LOST),
     "twilio's read": (lambda url: messages(url).create(to="+1").fetch(), SENT, TOO_MANY),
     "sendgrid's read": (lambda url: SendGridAPIClient("key", host=url).client.messages.get(), TOO_MANY),
     "resend's read": (partial(by_resend, reads=True), SENT, TOO_MANY),

@@ -17,7 +17,10 @@ from typing import Any
 
 import httpx
 import pytest
+import requests
 import stripe
+import tenacity
+from requests.adapters import HTTPAdapter, Retry
 from support.cards import lending
 from support.earlier import let_pass
 from support.own_log import log
@@ -160,6 +163,12 @@ CASES: dict[str, tuple[Callable[[], Any], list[Any], dict[str, Any], str]] = {
         charge,
         [429],
         {"in_doubt": "hold", "not_applied": NOT_SENT},
+        "held",
+    ),
+    "401 twice under tenacity": (
+        tenacity.retry(stop=tenacity.stop_after_attempt(2), reraise=True)(charge),
+        [401, 401],
+        {"in_doubt": "hold"},
         "not applied",
     ),
     "429 of v2": (v2, [429], {}, "doubt"),
@@ -366,7 +375,7 @@ async def test_tomorrows_call_is_held_only_if_a_try_may_have_paid(
     assert len(server.applied) == (tries != [500, 403])
 
 
-@pytest.mark.parametrize("place", ["subclass", "unknown"])
+@pytest.mark.parametrize("place", ["subclass", "session", "unknown"])
 async def test_a_lost_try_leaves_a_doubt_wherever_its_retry_is_decided(
     place: str, server: StripeServer, log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -375,6 +384,9 @@ async def test_a_lost_try_leaves_a_doubt_wherever_its_retry_is_decided(
             return response is None
 
     http = Own()
+    if place == "session":
+        http = stripe.RequestsClient(session=(session := requests.Session()))
+        session.mount("http://", HTTPAdapter(max_retries=Retry(1, allowed_methods=None)))
     if place == "unknown":
         http._should_retry = http._should_retry
         del Own._should_retry
