@@ -30,8 +30,6 @@ T = TypeVar("T")
 _ATOMS = frozenset({str, int, float, bool, bytes, type(None)})
 _HOOKS = ("refresh_from_db", "save", "delete", "__getstate__")
 """The methods that load a row first. Django calls the first for a missing field, and the last to copy."""
-_ANNOTATED = "_effectlog_cache"
-"""The attribute in which a row keeps the annotations that it was loaded with. See ``_is_cache``."""
 _BATCH = 200
 _MOST_ENCODED = 1_000_000
 """Ends the search if an ``encode=`` returns new instances of its own class for ever."""
@@ -273,24 +271,10 @@ def _with_fresh(rows: Iterable[Any]) -> list[tuple[Any, Any]]:
         found: dict[Any, Any] = {}
         for start in range(0, len(pks), _BATCH):
             batch = model._base_manager.using(alias).filter(pk__in=pks[start : start + _BATCH])
-            _query(partial(_fetch, batch))  # The QuerySet keeps the rows.
+            _query(batch.__len__)  # The QuerySet keeps the rows.
             found |= {_key(fresh): fresh for fresh in batch}
         pairs += [(row, found.get(key)) for key, row in group.items()]
     return pairs
-
-
-def _fetch(batch: Any) -> None:
-    """Evaluate a QuerySet, and give its rows the annotations of their default manager."""
-    rows = {row.pk: vars(row) for row in batch}
-    try:
-        default = batch.model._default_manager.using(batch.db)
-        names = [*default.query.annotation_select, *default.query.extra_select]
-    except Exception:  # The manager may need a request or a tenant.
-        return
-    if names and not default.query.where:  # A filter could hide the row from a later attempt.
-        for pk, *values in default.filter(pk__in=list(rows)).values_list("pk", *names):
-            added = {name: value for name, value in zip(names, values, strict=True) if name not in rows[pk]}
-            rows[pk].update({_ANNOTATED: added, **added})
 
 
 def _adopt(row: Any, fresh: Any, kept: dict[str, Any]) -> None:
@@ -464,13 +448,12 @@ def _lost_attributes(row: Any, fresh: Any) -> list[str]:
     """Name what the caller has put on the instance: attributes, annotations and filtered prefetches."""
     # ``authenticate`` sets "backend" for ``login``, and unpickling leaves the version.
     known = {"backend", "_django_version", *(field.attname for field in row._meta.concrete_fields)}
-    known |= {name for name, loaded in vars(row).get(_ANNOTATED, {}).items() if vars(row).get(name) == loaded}
-    lost, annotated = [], vars(fresh).get(_ANNOTATED, ())
+    lost = []
     for name, mine in vars(row).items():
         anew = vars(fresh).get(name, getattr(type(row), name, _HOOKS))
         # What ``__init__`` has filled in, such as a tracker, may differ between any two instances.
-        is_blank = name not in vars(fresh) or name in annotated or anew is None or anew is False
-        is_same = (type(mine) in _ATOMS or name in annotated) and mine == anew
+        is_blank = name not in vars(fresh) or anew is None or anew is False
+        is_same = type(mine) in _ATOMS and mine == anew
         if name not in known and is_blank and not is_same and not _is_cache(row, name):
             lost.append(name)
     for name, rows in getattr(row, "_prefetched_objects_cache", {}).items():
@@ -498,25 +481,22 @@ class WatchedRows:
 
     def __init__(self, value: Any) -> None:
         self._rows = [(row, _field_texts(row)) for row in _with_related(rows_in(value))]
-        self._mapped = getattr(value, "__dict__", {}).get("_sa_instance_state")
+        # Stop at the first, because reading a mapped dataclass may query, and so begin a transaction.
+        states = (getattr(part, "__dict__", {}).get("_sa_instance_state") for part in _parts(value))
+        self.mapped = next(filter(None, states), None)
+        """The state of the value's first SQLAlchemy row."""
         self._pending = self._unflushed()
-        self._differs = False
-
-    def touched(self) -> list[Any]:
-        """Return the changed Django rows. Only ``compare``, which queries, tells whether they are saved."""
-        return [row for row, before in self._rows if _field_texts(row) != before]
-
-    def compare(self, touched: list[Any]) -> None:
-        before = {id(row): texts for row, texts in self._rows}
-        for row, fresh in _with_fresh(touched):
-            names = {name for name, _ in _field_texts(row) - before[id(row)]}
-            self._differs |= fresh is not None and not names.isdisjoint(_unsaved(row, fresh, fresh))
 
     def has_unsaved(self) -> bool:
-        return self._differs or bool(self._unflushed() - self._pending)
+        """Queries only for the Django rows that have changed."""
+        written = {id(row): dict(_field_texts(row) - before) for row, before in self._rows}
+        for row, fresh in _with_fresh(row for row, _ in self._rows if written[id(row)]):
+            if fresh is not None and written[id(row)].keys() & _unsaved(row, fresh, fresh):
+                return True
+        return bool(self._unflushed() - self._pending)
 
     def _unflushed(self) -> set[str]:
-        return {one.key for one in self._mapped.attrs if one.history.has_changes()} if self._mapped else set()
+        return {one.key for one in self.mapped.attrs if one.history.has_changes()} if self.mapped else set()
 
 
 def _field_texts(row: Any) -> set[tuple[str, str]]:

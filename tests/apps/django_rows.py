@@ -359,25 +359,10 @@ class Unsaved(unittest.TestCase):
         Order.objects.filter(pk=order.pk).delete()
         self.refused(order, "is not there any more")
 
-    def test_a_task_gets_the_annotations_of_the_default_manager(self) -> None:
-        @durable_task(name="raise_price", key="{report.pk}:{report.cents}")
-        def raise_price(report: Any) -> Any:
-            report.cents += 100
-            report.save()
-            check_saved("child", {"report": report})  # Its annotation is stale, but no caller has set it.
-            return report.lines, report.gross, report.one
-
-        order = Order.objects.create()
-        Line.objects.bulk_create([Line(order=order), Line(order=order)])
-        report = Report.rows.get(pk=order.pk)
-        with EffectLog(":memory:"):
-            assert [raise_price(report), raise_price(report)] == [(2, 119, 1), (2, 219, 1)]
-        report.gross -= 50
-        self.refused(report, "would lose gross")
-
     def test_the_advised_row_is_accepted_whatever_the_default_manager_does(self) -> None:
         pk = Line.objects.create(order=Order.objects.create()).order_id
         for shape in (
+            Report.shape,
             lambda rows: rows.filter(status="new").annotate(gross=models.F("cents")),
             lambda rows: rows.annotate(luck=models.functions.Random()),
             lambda rows: rows.prefetch_related(models.Prefetch("line_set", to_attr="lines")),
@@ -386,11 +371,6 @@ class Unsaved(unittest.TestCase):
             with mock.patch.object(Report, "shape", shape):
                 self.refused(Report.rows.get(pk=pk), r"as Report\._base_manager\.get\(pk=")
                 check_saved("pay", {"order": Report._base_manager.get(pk=pk)})
-
-    def test_a_row_is_loaded_although_its_default_manager_needs_a_request(self) -> None:
-        report = Report.rows.create()
-        with mock.patch.object(Report, "shape", side_effect=LookupError("no tenant")):
-            assert stored(report).cents == 100
 
     def test_what_is_not_a_field_is_not_lost_silently(self) -> None:
         line = Line.objects.create(order=Order.objects.create())

@@ -21,4 +21,4 @@ def test_rows_are_stored_loaded_and_compared(
         [sys.executable, CHECKS, tmp_path, *server], capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stderr
-    assert "Ran 23 tests" in done.stderr
+    assert "Ran 21 tests" in done.stderr

@@ -172,3 +172,20 @@ def test_a_message_is_looked_for_among_errors_alone(database_file: Path) -> None
     with closing(sqlite3.connect(database_file)) as connection:
         plan = plan_of(connection, statement, values)
     assert plan == ["SCAN effectlog_runs USING INDEX effectlog_runs_by_message"]
+
+
+async def test_a_tasks_first_call_reads_only_its_latest_runs(
+    database_file: Path, filled: asyncpg.Connection, postgres_schema: str
+) -> None:
+    with closing(sqlite3.connect(database_file)) as connection:
+        connection.set_progress_handler(lambda: 1, 2_000)  # It interrupts a longer statement.
+        rows = connection.execute(statements("sqlite")["latest_keys"], ("common", "rare")).fetchall()
+    assert [key for key, _ in rows] == [f"key-{RUNS - n}" for n in range(20)]
+    await filled.execute("ROLLBACK")  # A single statement gets none of a snapshot's settings.
+    statement = statements_for(postgres_schema)["latest_keys"]
+    assert list(map(tuple, await filled.fetch(statement, "common", "rare"))) == rows
+    explained = await filled.fetchval(
+        f"EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {statement}", "common", "rare"
+    )
+    plan = json.loads(explained)[0]["Plan"]
+    assert plan["Shared Hit Blocks"] + plan["Shared Read Blocks"] < FEW

@@ -82,11 +82,11 @@ class Call(CallState):
             try:
                 done, value = await self._request()
             except EffectFailed:
-                await changed_arguments.check(self, watched)
+                changed_arguments.check(self, watched)
                 raise
             if done:
                 if watched:
-                    await changed_arguments.check(self, watched)
+                    changed_arguments.check(self, watched)
                 return value
 
     # --- the journal ---------------------------------------------------------------------------

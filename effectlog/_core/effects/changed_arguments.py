@@ -6,7 +6,6 @@ from contextlib import suppress
 
 from effectlog._base.user_warnings import warn
 from effectlog._core.effects.call_state import CallState
-from effectlog._core.effects.loaded_rows import Loaded
 from effectlog.codec import fingerprint
 from effectlog.codec.orm_rows import WatchedRows
 from effectlog.errors import EncodingError
@@ -24,12 +23,12 @@ def watch(state: CallState) -> dict[str, WatchedRows]:
     return {}
 
 
-async def check(state: CallState, watched: dict[str, WatchedRows]) -> None:
+def check(state: CallState, watched: dict[str, WatchedRows]) -> None:
     """Warn if an argument has changed since ``watch``. Call this once the outcome is recorded."""
     attempt, call, effect = state.attempt, state.call, state.spec.name
     attempt.runtime.effect_calls[effect] += bool(watched)
     for name, rows in watched.items():
-        if await _has_changed(state, name, rows) and attempt.runtime.is_first("written", effect, name):
+        if _has_changed(state, name, rows) and attempt.runtime.is_first("written", effect, name):
             warn(
                 f"effect {effect} of run {attempt.run_id} changed its argument {name!r}. After a crash, a retry "
                 "or a wait, the effect is replayed, and the task goes on without that change. Return the new "
@@ -39,10 +38,9 @@ async def check(state: CallState, watched: dict[str, WatchedRows]) -> None:
             )
 
 
-async def _has_changed(state: CallState, name: str, rows: WatchedRows) -> bool:
+def _has_changed(state: CallState, name: str, rows: WatchedRows) -> bool:
     try:
-        if touched := rows.touched():
-            await Loaded(state.attempt, touched, rows.compare)
-        return rows.has_unsaved() or fingerprint(state.call.arguments[name]) != state.call.fingerprints[name]
+        value, before = state.call.arguments[name], state.call.fingerprints[name]
+        return rows.has_unsaved() or (not rows.mapped and fingerprint(value) != before)
     except Exception as error:  # The caller must get the outcome, whatever happens here.
         return isinstance(error, EncodingError)  # The argument had a fingerprint before.

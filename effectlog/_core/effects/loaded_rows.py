@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.concurrent_work import release_for_replay
@@ -28,13 +27,11 @@ class Loaded(Operation[T]):
 
     attempt: Attempt
     value: T
-    query: Callable[[list[Any]], None] = load
-    """Gets the rows, on the thread that may use their connection."""
 
     def block(self) -> T:
         with suppress(Exception):
             if rows := rows_in(self.value):
-                self.query(rows)
+                load(rows)
         return self.value
 
     async def wait(self) -> T:
@@ -42,7 +39,7 @@ class Loaded(Operation[T]):
         try:
             with suppress(Exception):
                 if rows := rows_in(self.value):
-                    await off_loop(self.query, rows)
+                    await off_loop(load, rows)
         except asyncio.CancelledError:
             if attempt.body.interrupted or attempt.body_is_over:
                 raise

@@ -25,7 +25,7 @@ from uuid import UUID
 
 from effectlog._base.error_info import text_of, with_second_type
 from effectlog._base.printable import shown
-from effectlog._base.user_warnings import warn
+from effectlog._base.user_warnings import warn_caller
 from effectlog._base.validation import is_storable
 from effectlog.codec import classes, form_of
 from effectlog.codec.orm_rows import deleted_key
@@ -208,13 +208,16 @@ class RunKeyTemplate(KeyTemplate):
     def _field(self, field: Field, arguments: Mapping[str, Any]) -> str:
         text = super()._field(field, arguments)
         if text.strip() in _MISSING and not field.optional and field.name not in self._warned:
-            self._warned |= {field.name}
-            warn(
+            if len(self._parts) == 1:
+                self._check(text)  # An empty key is an error.
+            warn_caller(
                 f"{self._what}: {{{field.name}}} is None or empty, so it doesn't tell calls apart: a second "
                 "one gets the first one's result, and sends nothing. Refuse a call that lacks the value. If "
                 f"it is optional, write {{{field.name}?}}, which gives the same keys",
+                {},
                 self._function,
             )
+            self._warned |= {field.name}
         return text
 
     def may_give(self, key: str, arguments: Mapping[str, Any]) -> bool:

@@ -39,7 +39,8 @@ async def changed_key(store: Any, task: TaskSpec, decode: Decode) -> str:
         return ""
     return (
         f"the key= of task {task.name} fits none of its latest runs, such as the one with the key "
-        f"{shown(calls[0][0])}, so a repeated call sends everything again: restore key= while repeats can arrive"
+        f"{shown(calls[0][0])}. If key= has changed, a repeated call sends everything again: restore it "
+        "while repeats can arrive"
     )
 
 

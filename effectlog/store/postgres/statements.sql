@@ -918,9 +918,10 @@ SELECT DISTINCT task FROM {schema}.subscriptions;
 SELECT idempotency_key FROM {schema}.idempotency_keys WHERE scope = $1::text LIMIT 20;
 
 -- name: latest_keys
+-- With a plain '=', the planner may walk the index of all runs, to its end if the task has none.
 SELECT r.idempotency_key, r.args FROM (VALUES ($1::text), ($2::text)) AS named (task), LATERAL (
     SELECT idempotency_key, CASE WHEN pg_catalog.length(args) <= 8192 THEN args END AS args
-    FROM {schema}.runs WHERE task = named.task ORDER BY created_at DESC, seq DESC LIMIT 20
+    FROM {schema}.runs WHERE task = ANY(ARRAY[named.task]) ORDER BY task DESC, created_at DESC, seq DESC LIMIT 20
 ) AS r;
 
 -- name: oldest_resumable

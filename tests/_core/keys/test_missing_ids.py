@@ -52,9 +52,12 @@ def test_a_missing_part_warns_once_and_an_optional_one_has_the_same_key(
     ] * 2
 
 
-def test_an_enqueue_that_omits_the_id_warns(log: EffectLog) -> None:
-    with pytest.warns(EffectLogWarning, match=r"\{request\} is None or empty"):
-        log.sync.enqueue(declared("top-up:{request}"))
+def test_where_warnings_are_errors_each_call_without_the_id_is_refused(log: EffectLog) -> None:
+    top_up = declared("top-up:{request}")
+    for call in (top_up, lambda: log.sync.enqueue(top_up)):
+        with pytest.raises(EffectLogWarning, match=r"\{request\} is None or empty"):
+            call()
+    assert log.sync.list_runs() == []
 
 
 @pytest.mark.parametrize("value", [0, False, "Nonesuch"])

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from sqlalchemy import create_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+from sqlalchemy.orm import DeclarativeBase, Mapped, MappedAsDataclass, Session, mapped_column
 
 from effectlog import EffectLog, EffectLogWarning, Retry, durable_task, effect
 from effectlog._core.effects import changed_arguments
@@ -105,8 +105,17 @@ class Row(Base):
     charge_id: Mapped[str | None]
 
 
+class DataRow(MappedAsDataclass, Base):
+    __tablename__ = "data_orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    charge_id: Mapped[str | None] = mapped_column(default=None)
+
+
+@pytest.mark.parametrize("model", [Row, DataRow])
 @pytest.mark.parametrize("who", ["effect", "effect, and commits", "task"])
-def test_an_sqlalchemy_row_warns_only_of_the_effects_unsaved_write(recwarn: Any, who: str) -> None:
+def test_an_sqlalchemy_row_warns_only_of_the_effects_unsaved_write(
+    recwarn: Any, who: str, model: Any
+) -> None:
     @effect(key="charge", ignore=["session"])
     def charge(session: Session, order: Row) -> None:
         if who != "task":
@@ -117,11 +126,12 @@ def test_an_sqlalchemy_row_warns_only_of_the_effects_unsaved_write(recwarn: Any,
     def pay() -> None:
         Base.metadata.create_all(engine := create_engine("sqlite://"))
         with Session(engine) as session:
-            session.add(order := Row(id=1))
+            session.add(order := model(id=1))
             session.commit()
             if who == "task":
                 order.charge_id = "pending"
             charge(session, order)
+            assert "commits" not in who or not session.in_transaction()
             session.commit()
         engine.dispose()
 
