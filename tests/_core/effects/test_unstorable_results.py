@@ -10,6 +10,7 @@ import io
 import json
 import logging
 import re
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -32,6 +33,8 @@ from effectlog import (
     fact,
     signal,
 )
+from effectlog._core.attempt.stop import TimedOut
+from effectlog._core.context import attempt_or_none
 from effectlog.cli.main import command_line
 from effectlog.codec import JsonCodec, convert, register
 
@@ -375,3 +378,33 @@ async def test_a_tasks_own_result_has_to_be_mended_first(log: EffectLog) -> None
             RunFailed, match=r"use its content or its path; once that is done, 'effectlog retry"
         ):
             await run.result(10)
+
+
+@pytest.mark.filterwarnings("ignore:.*can't be interrupted:effectlog.EffectLogWarning")
+@pytest.mark.parametrize("leaves_by", ["return", "raise"])
+@pytest.mark.parametrize("stop", ["cancelled", "timed_out", "released"])
+async def test_a_stopped_sync_body_that_ends_with_a_stand_in_records_its_end(
+    tmp_path: Path, stop: str, leaves_by: str
+) -> None:
+    replaying = threading.Event()
+
+    @durable_task(name=f"{stop} {leaves_by}", retry=AGAIN, timeout=60)
+    def stopped() -> Any:
+        result = odd()
+        first_attempt_fails()
+        given["attempt"] = attempt = attempt_or_none()
+        replaying.set()
+        attempt.wait_for_stop(30)
+        if leaves_by == "raise":
+            raise ValueError(result)
+        return result
+
+    async with EffectLog(tmp_path / "runs.db", heartbeat=0.05) as log, log.worker(tasks=[stopped]) as worker:
+        run = await log.enqueue(stopped)
+        assert await asyncio.to_thread(replaying.wait, 30)
+        if stop == "cancelled":
+            await run.cancel()
+        elif stop == "timed_out":
+            given["attempt"].end(TimedOut())
+        await worker.drain(0 if stop == "released" else None)
+        assert (await run.record()).attempts[1].outcome == stop
