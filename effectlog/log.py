@@ -74,7 +74,7 @@ from effectlog._core.sync import Portal, SyncRun, SyncWithin, SyncWorker, blocki
 from effectlog._core.worker.execute_attempt import RunningAttempts
 from effectlog._core.worker.lease_renewal import Owner, checked_lease
 from effectlog._core.worker.maintenance import ENDED, checked_keep_keys
-from effectlog._core.worker.shutdown import abandon, let_go
+from effectlog._core.worker.shutdown import abandon, finish_at_exit, let_go
 from effectlog._core.worker.worker import Worker
 from effectlog.clock import Duration
 from effectlog.codec import Codec, JsonCodec, orm_rows
@@ -150,6 +150,8 @@ class EffectLog:
         """The attempts that ``EffectLog.run`` is executing."""
         self._openings: dict[int, Future[Exception | None]] = {}
         """The outcome of ``open``, by process id. A lock would not do: a fork can inherit it locked."""
+        self._closings: dict[int, Future[None]] = {}
+        """The engine's close while it is under way, by process id. It outlasts a cancelled ``close``."""
         self._sync: SyncLog | None = None
         self._unclosed = Unclosed(self._engine)
 
@@ -175,7 +177,7 @@ class EffectLog:
         return await self.open()
 
     def _refuse_second_block(self) -> None:
-        if os.getpid() in self._openings:
+        if os.getpid() in self._openings and os.getpid() not in self._closings:
             raise ConfigurationError(
                 f"the log on {self._engine.store.name} is open already, and the end of this block would "
                 "close it for its other users; use it without 'with', or call open(), which may be repeated"
@@ -190,6 +192,8 @@ class EffectLog:
 
         Raises StoreRefused if the store is unsafe to use, and StoreError if the store is unreachable.
         """
+        if (closing := self._closings.get(os.getpid())) is not None:
+            await asyncio.wrap_future(closing)
         mine: Future[Exception | None] = Future()
         mine.set_running_or_notify_cancel()  # A waiting caller that is cancelled must not cancel the others.
         while (first := self._openings.setdefault(os.getpid(), mine)) is not mine:
@@ -229,6 +233,7 @@ class EffectLog:
             raise
         telemetry.watch(self._engine.store, self._engine.call)
         self._unclosed.watch(self._runtime.use)
+        self._engine.before_exit = partial(finish_at_exit, self._engine, self._inline, self._runtime.lease)
         open_logs.add(self)
 
     async def __aexit__(
@@ -259,27 +264,31 @@ class EffectLog:
         telemetry.unwatch(self._engine.store)
         self._unclosed.over()
         open_logs.discard(self)
-        await asyncio.gather(
-            *(worker.abandon() for worker in list(self._workers)),
-            *(abandon(self._engine, executor, self._runtime.lease) for executor in list(self._inline)),
-        )
-        owner, self._owner = self._owner, None
         try:
+            async with asyncio.TaskGroup() as group:  # If cancelled, it waits for each release.
+                for worker in list(self._workers):
+                    group.create_task(worker.abandon())
+                for executor in list(self._inline):
+                    group.create_task(abandon(self._engine, executor, self._runtime.lease))
+            owner, self._owner = self._owner, None
             if owner is not None:
                 await owner.stop()
         finally:
-            try:
-                closing = asyncio.get_running_loop().run_in_executor(None, self._close_engine)
-            except RuntimeError:  # Python's pools take no work in an ``atexit`` handler.
-                self._close_engine()
-            else:
-                await asyncio.shield(closing)  # Cancelling the caller must not cancel the queued close.
+            mine: Future[None] = Future()
+            mine.set_running_or_notify_cancel()  # Cancelling a caller must not cancel the close.
+            if (closing := self._closings.setdefault(os.getpid(), mine)) is mine:
+                try:
+                    asyncio.get_running_loop().run_in_executor(None, self._close_engine)
+                except RuntimeError:  # Python's pools take no work in an ``atexit`` handler.
+                    self._close_engine()
+            await asyncio.wrap_future(closing)
         let_go(self._engine)
 
     def _close_engine(self) -> None:
         opening = self._openings.get(os.getpid())
         self._engine.close()
         self._end_opening(opening)
+        self._closings.pop(os.getpid()).set_result(None)
 
     async def _subscribe(self, tasks: Iterable[TaskSpec]) -> None:
         specs = list(tasks)

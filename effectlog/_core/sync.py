@@ -12,6 +12,7 @@ import inspect
 import logging
 import os
 import threading
+import time
 import weakref
 from collections.abc import Callable, Coroutine, Iterator
 from contextvars import Context
@@ -25,7 +26,7 @@ from effectlog._core.attempt.body import running_loop
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.task import Task
 from effectlog._core.engine.engine import PendingFutures, refuse_green_threads
-from effectlog._core.runs.callers_thread import BlockedCaller, blocked
+from effectlog._core.runs.callers_thread import SIGNAL_CHECK, BlockedCaller, blocked
 from effectlog._core.runs.run import Run, results_in_attempt
 from effectlog._core.runs.within import BlockingWithin, Within
 from effectlog._core.worker.worker import Worker
@@ -235,8 +236,7 @@ class Portal:
         except BaseException as error:
             if not call.done.is_set() and not call.caller.future.done():
                 with contextlib.suppress(RuntimeError):  # The loop has closed.
-                    loop.call_soon_threadsafe(call.cancel)
-                    call.done.wait(_CANCEL_GRACE)
+                    call.interrupt(loop, error)
             drop_our_frames(error)
             raise
 
@@ -358,6 +358,20 @@ class _Call(Generic[T]):
             del blocked[self._task]
             self._task = None  # The task holds the result, which must not wait for garbage collection.
             self.done.set()
+
+    def interrupt(self, loop: asyncio.AbstractEventLoop, error: BaseException) -> None:
+        """Cancel the coroutine from the caller's thread and wait for it. Another Ctrl-C cancels it again."""
+        self.caller.interrupts += isinstance(error, KeyboardInterrupt)
+        until = time.monotonic() + _CANCEL_GRACE
+        try:
+            loop.call_soon_threadsafe(self.cancel)
+            while not self.done.wait(SIGNAL_CHECK) and not loop.is_closed():
+                if time.monotonic() > until and not self.caller.awaits_request:
+                    return
+        except KeyboardInterrupt:
+            self.caller.interrupts += 1
+            loop.call_soon_threadsafe(self.cancel)
+            raise
 
     def cancel(self) -> None:
         """Cancel the coroutine, or keep it from beginning. Must run on the loop, unless that has closed."""

@@ -117,7 +117,8 @@ def _hooked_thread() -> Iterator[Executor]:
         yield thread
     finally:
         if thread.used:
-            thread.submit(stack.close)
+            with suppress(RuntimeError):  # At exit, Python has already ended the thread.
+                thread.submit(stack.close)
         thread.shutdown(wait=False)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import traceback
 from abc import ABCMeta
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -193,6 +194,23 @@ def without_our_frames(error: BaseException) -> TracebackType | None:
     for i in reversed(user_frame_indexes([frame.tb_frame.f_code.co_filename for frame in frames], error)):
         found = TracebackType(found, frames[i].tb_frame, frames[i].tb_lasti, frames[i].tb_lineno)
     return found
+
+
+def line_of_idle_retry(error: BaseException) -> tuple[str, int] | None:
+    """Return the line that called Celery's ``retry()``, if that raised this error for want of a message.
+
+    With ``exc=``, only the traceback shows the call. If Celery's names change, a warning is lost. Tested in
+    ``test_celery_retry.py``.
+    """
+    place = None
+    for frame, line in traceback.walk_tb(error.__traceback__):
+        if not frame.f_globals.get("__name__", "").startswith("celery."):
+            place = place if _is_ours(frame.f_code.co_filename) else (frame.f_code.co_filename, line)
+        elif frame.f_code.co_name == "retry" and getattr(
+            frame.f_locals.get("request"), "called_directly", False
+        ):
+            return place
+    return None
 
 
 def _is_ours(file: str) -> bool:

@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
+import time
+import traceback
+import weakref
 from collections.abc import Callable
 from contextvars import Context
 from types import FrameType
@@ -28,6 +31,39 @@ def called_by(names: frozenset[str]) -> bool:
             return True
         frame = frame.f_back
     return False
+
+
+def outlive_main(task: asyncio.Task[Any], due_at: Callable[[], float]) -> None:
+    """Defer the task's cancellation at the end of ``asyncio.run`` until ``due_at()``, or a second Ctrl-C.
+
+    A subclass would bypass the loop's task factory. If asyncio stops calling ``cancel`` by name, the end of a
+    loop interrupts a request. Tested in ``test_ctrl_c.py``.
+    """
+    own, loop = weakref.ref(task), task.get_loop()  # A cycle would keep the task's result.
+
+    def cancel(msg: object = None) -> bool:
+        if called_by(ENDS_LOOP) and interrupts_of_loop() < 2:  # noqa: PLR2004
+            loop.call_later(due_at() - time.monotonic(), _cancel, own, msg)
+            return True
+        return _cancel(own, msg)
+
+    task.cancel = cancel  # type: ignore[method-assign]
+
+
+def _cancel(own: Callable[[], asyncio.Task[Any] | None], message: object) -> bool:
+    return (task := own()) is not None and type(task).cancel(task, message)
+
+
+def interrupts_of_loop() -> int:
+    """Return how many times Ctrl-C has interrupted this thread's ``asyncio.run``.
+
+    A runner doesn't expose its count. If the name changes, a third Ctrl-C may be needed to end the wait for a
+    request. Tested in ``test_ctrl_c.py``.
+    """
+    for frame, _ in traceback.walk_stack(sys._getframe()):  # noqa: SLF001
+        if frame.f_code in (asyncio.Runner.run.__code__, asyncio.Runner.close.__code__):
+            return getattr(frame.f_locals["self"], "_interrupt_count", 0)
+    return 0
 
 
 def main_task() -> asyncio.Task[Any] | None:

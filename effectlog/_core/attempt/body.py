@@ -16,6 +16,7 @@ from typing import Any
 
 from effectlog._base.internals.of_asyncio import beneath_wait_for, main_task
 from effectlog._core.attempt.stop import Stop
+from effectlog.errors import EffectLogControl
 
 
 def _interrupt_nothing(_: Stop) -> None:
@@ -34,6 +35,8 @@ class Body:
         """Reports a stop to the executor, from any thread."""
         self.interrupted = False
         """Whether any stop has interrupted the body and its requests, even one that came second."""
+        self.loop_ends = False
+        """Whether the caller's event loop is ending, and only waits for the requests in flight."""
         self.refused = False
         """Whether an effect tried to start while the attempt was stopping."""
         self.unawaited: dict[int, tuple[str, Any]] = {}
@@ -55,7 +58,12 @@ class Body:
         The task records itself because an eager task starts running before ``create_task`` returns.
         """
         self.runner, self.loop_thread = asyncio.current_task(), threading.get_ident()
-        return await contained(body, "task")
+        try:
+            return await contained(body, "task")
+        except EffectLogControl:
+            if self.loop_ends:  # ``asyncio.run`` would log the signal as an unhandled error.
+                raise asyncio.CancelledError from None
+            raise
 
     def note_caller(self) -> asyncio.Task[Any] | None:
         """Return the running asyncio task, if any, and register it so that parking never abandons it."""

@@ -16,7 +16,12 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from effectlog._base.internals.of_asyncio import ENDS_LOOP, TIME_LIMITS, called_by, context_of
+from effectlog._base.internals.of_asyncio import (
+    TIME_LIMITS,
+    called_by,
+    context_of,
+    outlive_main,
+)
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import contained, retrieve_exception, running_loop
 from effectlog._core.attempt.stop import MustReplay
@@ -202,9 +207,9 @@ async def result_of(attempt: Attempt, key: str, call: Callable[[], Awaitable[Any
     A cancelled caller waits until the request returns or times out, because unwinding would close the client
     that the request uses. A caller that was cancelled by a timeout does not wait.
     """
-    loop, function = asyncio.get_running_loop(), contained(call, "effect")
-    on_own_loop = isinstance(attempt.body.runner, int)
-    request = _OutlivesMain(attempt, key, function, loop) if on_own_loop else loop.create_task(function)
+    request = asyncio.create_task(contained(call, "effect"))
+    if isinstance(attempt.body.runner, int) or not attempt.host.is_worker:  # No worker drains this loop.
+        outlive_main(request, partial(_due_at, attempt, key))
     attempt.calls.own_request(key, request)
     over = Waiter()
     request.add_done_callback(over.request_done)
@@ -227,26 +232,6 @@ async def result_of(attempt: Attempt, key: str, call: Callable[[], Awaitable[Any
         if (caller := asyncio.current_task()) is not None:
             caller.add_done_callback(retrieve_exception)  # Whoever cancelled it expects no other error.
     return await request
-
-
-class _OutlivesMain(asyncio.Task[Any]):
-    """A request on an event loop that a sync body started, for example with ``asyncio.run``.
-
-    When its main task ends, such a loop cancels and awaits all other tasks. This task defers that
-    cancellation until the request's deadline.
-    """
-
-    def __init__(
-        self, attempt: Attempt, key: str, function: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop
-    ) -> None:
-        super().__init__(function, loop=loop)
-        self._due_at = partial(_due_at, attempt, key)
-
-    def cancel(self, msg: Any | None = None) -> bool:
-        if not called_by(ENDS_LOOP):
-            return super().cancel(msg)
-        self.get_loop().call_later(self._due_at() - time.monotonic(), super().cancel, msg)
-        return True
 
 
 class Waiter(asyncio.Future[None]):

@@ -93,6 +93,8 @@ class Engine:
         self._started = False
         self.forgotten: Callable[[], object] = lambda: None
         """Called if the process exits while the log is still open."""
+        self.before_exit: Callable[[], object] = lambda: None
+        """Called before ``forgotten``, to wait for the requests in flight."""
         self.changes = Changes(store)
         self._batches = Batches(store)
         self.outage = self._batches.outage
@@ -205,6 +207,7 @@ class Engine:
             threading.Thread(target=self._close_soon, name="effectlog-forgotten", daemon=True).start()
 
     def _close_at_exit(self) -> None:
+        self.before_exit()
         self.forgotten()
         self.close()
 

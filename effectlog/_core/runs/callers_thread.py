@@ -20,7 +20,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 _Job = tuple[Callable[[], Any], asyncio.Future[Any]]
 
-_SIGNAL_CHECK = 0.25
+SIGNAL_CHECK = 0.25
 """The longest wait in seconds. Python handles a signal that arrives just before a wait only after it."""
 
 
@@ -34,6 +34,10 @@ class BlockedCaller(Generic[R]):
     def __init__(self) -> None:
         jobs: SimpleQueue[_Job | None] = SimpleQueue()
         self._jobs = jobs
+        self.interrupts = 0
+        """How many times Ctrl-C has interrupted the thread during this call."""
+        self.awaits_request = False
+        """Whether the cancelled coroutine waits for a request in flight, which has its own time limit."""
         self.future: Future[R] = Future()
         self.future.add_done_callback(lambda _: jobs.put(None))  # No cycle through ``self`` keeps the result.
 
@@ -53,7 +57,7 @@ class BlockedCaller(Generic[R]):
     def _next_job(self) -> _Job | None:
         while True:
             with contextlib.suppress(Empty):
-                return self._jobs.get(timeout=_SIGNAL_CHECK)
+                return self._jobs.get(timeout=SIGNAL_CHECK)
 
     async def call(self, function: Callable[[], T]) -> T:
         done, context = asyncio.get_running_loop().create_future(), contextvars.copy_context()

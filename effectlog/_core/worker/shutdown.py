@@ -13,7 +13,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from types import FrameType
 from typing import Any, NoReturn
 
@@ -115,7 +115,7 @@ class Drain:
             await asyncio.wait({finished, counting}, return_when=asyncio.FIRST_COMPLETED)
             if finished.done() and not self._too_long:
                 return True
-            await _finish_requests(self._running, finished, patience)
+            await _finish_requests(self._running, patience)
             return False
         finally:
             finished.cancel()
@@ -131,16 +131,14 @@ def _busy(running: RunningAttempts) -> list[Attempt]:
     return [attempt for attempt in running.attempts if attempt.calls.under_way]
 
 
-async def _finish_requests(
-    running: RunningAttempts, finished: asyncio.Future[bool], patience: float | None
-) -> None:
+async def _finish_requests(running: RunningAttempts, patience: float | None) -> None:
     """Wait until every effect call has finished or run out of time."""
     at_most = math.inf if patience is None else time.monotonic() + patience
     while busy := _busy(running):
         due_at = max(attempt.calls.requests_due_at(at_most) for attempt in busy)
         if patience is not None and time.monotonic() > due_at + STOP_GRACE:
             return
-        await asyncio.wait({finished}, timeout=_LOOK)
+        await running.wait(_LOOK)
 
 
 async def finish_alone(running: RunningAttempts, patience: float) -> None:
@@ -149,14 +147,17 @@ async def finish_alone(running: RunningAttempts, patience: float) -> None:
     No new effect starts meanwhile.
     """
     running.end_effects()
-    finished = asyncio.ensure_future(running.wait())
-    try:
-        if _busy(running):
-            await running.mark_releasing()
-            await _finish_requests(running, finished, patience)
-    finally:
-        finished.cancel()
-        await running.release()
+    if _busy(running):
+        await running.mark_releasing()
+        await _finish_requests(running, patience)
+    await running.release()
+
+
+def finish_at_exit(engine: Engine, calls: Iterable[RunningAttempts], patience: float) -> None:
+    """Give the requests of ``log.run`` this long to be recorded. Needs no new thread."""
+    with contextlib.suppress(EffectLogError):  # The engine has ended, or belongs to the parent process.
+        draining = [engine.call(abandon(engine, one, patience)) for one in list(calls) if one.attempts]
+        concurrent.futures.wait(draining, patience)
 
 
 async def abandon(engine: Engine, running: RunningAttempts, patience: float) -> None:

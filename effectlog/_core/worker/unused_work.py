@@ -7,6 +7,7 @@ import logging
 from typing import Any
 
 from effectlog._base.error_info import with_causes
+from effectlog._base.internals.callers import line_of_idle_retry
 from effectlog._base.model import (
     EffectState,
     MarkKind,
@@ -40,6 +41,19 @@ def report_unused_work(attempt: Attempt, value: object) -> None:
         if not is_reported:
             _report_unused_marks(attempt)
         _report_unused_signals(attempt)
+
+
+def report_celery_retry(attempt: Attempt, error: BaseException) -> None:
+    """Warn if the body has ended over Celery's ``retry()``, which finds its message by thread."""
+    for line in filter(None, map(line_of_idle_retry, with_causes(error))):
+        if attempt.runtime.is_first("Celery's retry", line):
+            warn(
+                f"Celery's retry() scheduled nothing, because task {attempt.task.name} doesn't run on "
+                'Celery\'s thread. Give the durable task retry="caller", let it raise its error, and call '
+                "retry() in a Celery task that calls it",
+                line,
+                **attempt.extra,
+            )
 
 
 def report_kept_failures(attempt: Attempt, error: BaseException) -> None:

@@ -3,10 +3,14 @@
 import asyncio
 import contextlib
 import gc
+import itertools
 import random
 import sqlite3
 import threading
+import types
+from collections.abc import Coroutine, Generator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from support.failing_store import FailingStore
@@ -233,3 +237,49 @@ async def test_a_refused_store_keeps_its_error_if_the_engines_thread_ends_during
     with pytest.raises(StoreRefused, match="not an SQLite database"):
         await log.open()
     assert not loops
+
+
+async def cancelled_at(number: int, call: Coroutine[Any, Any, Any], *, again: bool) -> bool:
+    """Cancel the call at this await, and perhaps at each later one. Return whether it had that many."""
+    awaits = 0
+
+    @types.coroutine
+    def counted() -> Generator[Any, None, None]:
+        nonlocal awaits
+        error = None
+        with contextlib.suppress(StopIteration, asyncio.CancelledError):
+            while True:
+                awaited, error = call.throw(error) if error else call.send(None), None
+                awaits += 1
+                if awaits == number or (again and awaits > number):
+                    task.cancel()
+                try:
+                    yield awaited
+                except BaseException as raised:
+                    error = raised
+
+    async def main() -> None:
+        await counted()
+
+    await asyncio.wait([task := asyncio.create_task(main())])
+    return awaits >= number
+
+
+@pytest.mark.parametrize("again", [False, True], ids=["once", "again"])
+@pytest.mark.parametrize("method", ["open", "close"])
+async def test_the_log_opens_after_a_cancellation_at_any_await(
+    tmp_path: Path, method: str, again: bool
+) -> None:
+    log = EffectLog(tmp_path / "runs.db", check_store=False)
+    for number in itertools.count(1):
+        if method == "close":
+            await log.open()
+            await log.run(note, "x")
+            worker = await log.worker(tasks=[note]).__aenter__()
+        if not await cancelled_at(number, getattr(log, method)(), again=again):
+            break
+        assert method == "open" or worker._loop is None, "the worker goes on"
+        async with log:
+            assert await asyncio.to_thread(note.once, "key", "x") == "x"
+    await asyncio.to_thread(log.sync.close)
+    assert number > 2

@@ -191,3 +191,30 @@ def test_a_poll_asks_again_in_each_turn(prefork: Broker) -> None:
     (prefork.shop.folder / "polled.settled").touch()
     turn = until(lambda: re.search(rf"returned {key} (\d+)", prefork.shop.output()))[1]
     assert len(set(prefork.shop.requests("status polled"))) == int(turn) + 1
+
+
+RETRIES_INSIDE = """
+from effectlog import durable_task
+from shop import charge
+
+@app.task
+@durable_task(key="{order}", retry="caller")
+def inside(order):
+    raise inside.retry(exc=ValueError("busy"), countdown=0)
+
+@app.task(autoretry_for=[ValueError], default_retry_delay=0)
+@durable_task(key="{order}", retry="caller")
+def automatic(order):
+    charge(order)
+"""
+
+
+def test_retry_inside_a_durable_task_warns_and_autoretry_around_it_works(broker: Broker) -> None:
+    broker.shop.append("tasks.py", RETRIES_INSIDE)
+    broker.worker()
+    for task, deliveries in (("inside", 1), ("automatic", 4)):
+        key = broker.app.send_task(f"tasks.{task}", ["declined"]).id
+        broker.result(key, "FAILURE")
+        assert broker.shop.output().count(f"began {key}") == deliveries
+    assert len(broker.shop.requests("charge declined")) == 4
+    assert len(re.findall(r"tasks.py:\d+: EffectLogWarning: Celery's retry", broker.shop.output())) == 1
