@@ -289,6 +289,6 @@ def _wraps_unsent(error: BaseException) -> bool:
     return is_first(error) and isinstance(next(known, None), NOT_SENT)
 
 
-WRAPS_NOT_SENT: Final = _group(
+WRAPS_NOT_SENT: Final[type[Exception]] = _group(
     "WRAPS_NOT_SENT", "``NOT_SENT`` under the errors of an SDK.", {"builtins.Exception": _wraps_unsent}
 )
