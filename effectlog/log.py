@@ -11,7 +11,7 @@ import uuid
 import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, aclosing
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, aclosing, nullcontext
 from datetime import datetime, timedelta
 from functools import partial
 from types import TracebackType
@@ -36,7 +36,7 @@ from effectlog._base.validation import check_name, decode_cursor, seconds, whole
 from effectlog._core import telemetry
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_loop
-from effectlog._core.attempt.concurrent_work import signals_last
+from effectlog._core.attempt.concurrent_work import shielded_from_anyio, signals_last
 from effectlog._core.context import attempt_or_none, derived_key, derived_keys, log_for_once, open_logs
 from effectlog._core.decorators.registry import checked_queues, registered
 from effectlog._core.decorators.spec import TaskSpec
@@ -265,11 +265,13 @@ class EffectLog:
         self._unclosed.over()
         open_logs.discard(self)
         try:
-            async with asyncio.TaskGroup() as group:  # If cancelled, it waits for each release.
-                for worker in list(self._workers):
-                    group.create_task(worker.abandon())
-                for executor in list(self._inline):
-                    group.create_task(abandon(self._engine, executor, self._runtime.lease))
+            # A cancelled scope around ``async with`` would cancel this too, and so a request in flight.
+            with shielded_from_anyio() if self._inline else nullcontext():
+                async with asyncio.TaskGroup() as group:  # If cancelled, it waits for each release.
+                    for worker in list(self._workers):
+                        group.create_task(worker.abandon())
+                    for executor in list(self._inline):
+                        group.create_task(abandon(self._engine, executor, self._runtime.lease))
             owner, self._owner = self._owner, None
             if owner is not None:
                 await owner.stop()
@@ -286,9 +288,11 @@ class EffectLog:
 
     def _close_engine(self) -> None:
         opening = self._openings.get(os.getpid())
-        self._engine.close()
-        self._end_opening(opening)
-        self._closings.pop(os.getpid()).set_result(None)
+        try:
+            self._engine.close()
+            self._end_opening(opening)
+        finally:
+            self._closings.pop(os.getpid()).set_result(None)
 
     async def _subscribe(self, tasks: Iterable[TaskSpec]) -> None:
         specs = list(tasks)

@@ -33,8 +33,10 @@ def called_by(names: frozenset[str]) -> bool:
     return False
 
 
-def outlive_main(task: asyncio.Task[Any], due_at: Callable[[], float]) -> None:
+def outlive_main(task: asyncio.Task[Any], due_at: Callable[[], float], *, always: bool = False) -> None:
     """Defer the task's cancellation at the end of ``asyncio.run`` until ``due_at()``, or a second Ctrl-C.
+
+    Without ``always``, only after a Ctrl-C, because a program that has timed out or exits must not wait.
 
     A subclass would bypass the loop's task factory. If asyncio stops calling ``cancel`` by name, the end of a
     loop interrupts a request. Tested in ``test_ctrl_c.py``.
@@ -42,7 +44,7 @@ def outlive_main(task: asyncio.Task[Any], due_at: Callable[[], float]) -> None:
     own, loop = weakref.ref(task), task.get_loop()  # A cycle would keep the task's result.
 
     def cancel(msg: object = None) -> bool:
-        if called_by(ENDS_LOOP) and interrupts_of_loop() < 2:  # noqa: PLR2004
+        if called_by(ENDS_LOOP) and (always or interrupts_of_loop() == 1):
             loop.call_later(due_at() - time.monotonic(), _cancel, own, msg)
             return True
         return _cancel(own, msg)

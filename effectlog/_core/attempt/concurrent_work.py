@@ -16,12 +16,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from effectlog._base.internals.of_asyncio import (
-    TIME_LIMITS,
-    called_by,
-    context_of,
-    outlive_main,
-)
+from effectlog._base.internals.of_asyncio import TIME_LIMITS, called_by, context_of, outlive_main
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import contained, retrieve_exception, running_loop
 from effectlog._core.attempt.stop import MustReplay
@@ -208,8 +203,9 @@ async def result_of(attempt: Attempt, key: str, call: Callable[[], Awaitable[Any
     that the request uses. A caller that was cancelled by a timeout does not wait.
     """
     request = asyncio.create_task(contained(call, "effect"))
-    if isinstance(attempt.body.runner, int) or not attempt.host.is_worker:  # No worker drains this loop.
-        outlive_main(request, partial(_due_at, attempt, key))
+    on_own_loop = isinstance(attempt.body.runner, int)
+    if on_own_loop or not attempt.host.is_worker:  # No worker drains this loop.
+        outlive_main(request, partial(_due_at, attempt, key), always=on_own_loop)
     attempt.calls.own_request(key, request)
     over = Waiter()
     request.add_done_callback(over.request_done)

@@ -12,6 +12,7 @@ from collections.abc import Coroutine, Generator
 from pathlib import Path
 from typing import Any
 
+import anyio
 import pytest
 from support.failing_store import FailingStore
 
@@ -283,3 +284,59 @@ async def test_the_log_opens_after_a_cancellation_at_any_await(
             assert await asyncio.to_thread(note.once, "key", "x") == "x"
     await asyncio.to_thread(log.sync.close)
     assert number > 2
+
+
+def paying(request: Any) -> Any:
+    return durable_task(key="one", name=f"pays {request.__qualname__}")(effect(key="charge")(request))
+
+
+@pytest.mark.slow
+async def test_a_cancelled_scope_around_the_log_lets_the_request_finish(tmp_path: Path) -> None:
+    async def charge() -> str:
+        scope.cancel()
+        await closing.wait()
+        for _ in range(100):  # A cancelled close would interrupt the request within a few turns.
+            await asyncio.sleep(0)
+        return "ch_1"
+
+    closing, log = asyncio.Event(), EffectLog(tmp_path / "runs.db")
+    with anyio.CancelScope() as scope:
+        async with log:
+            try:
+                await paying(charge)()
+            finally:
+                closing.set()
+    async with log:
+        assert [one.result for run in await log.list_runs() for one in run.effects] == ["ch_1"]
+
+
+async def test_a_call_in_flight_ends_although_the_log_is_opened_again(tmp_path: Path) -> None:
+    async def charge() -> None:
+        sent.set()
+        await asyncio.Event().wait()
+
+    sent = asyncio.Event()
+    async with EffectLog(tmp_path / "runs.db") as log:
+        call = asyncio.create_task(paying(charge)())
+        await sent.wait()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(log.close(), 0.05)
+        await log.open()
+        with pytest.raises(StoreClosed):
+            await call
+
+
+@pytest.mark.slow
+def test_a_loop_that_ends_after_a_timeout_does_not_wait_for_the_request() -> None:
+    async def charge() -> None:
+        limits[0].reschedule(0)
+        await asyncio.Event().wait()
+
+    async def main() -> None:
+        async with asyncio.timeout(None) as limit:
+            limits.append(limit)
+            await paying(charge)()
+
+    limits: list[asyncio.Timeout] = []
+    with EffectLog(":memory:", lease=3600), pytest.raises(TimeoutError):
+        asyncio.run(main())
