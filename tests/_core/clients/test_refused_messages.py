@@ -93,6 +93,10 @@ def tries_twice(url: str) -> None:
         by_twilio(url)
 
 
+def with_backoff(url: str) -> None:
+    backoff.on_exception(backoff.constant, OSError, interval=0)(by_twilio)(url)
+
+
 def pays_first(url: str) -> None:
     with carry_key(requests.Session(), default_header="Idempotency-Key") as session:
         session.post(url)
@@ -153,11 +157,7 @@ NO_PROOF = {
     "twilio's retry": (partial(by_twilio, retries=urllib3.Retry(1, allowed_methods=None)), LOST, TOO_MANY),
     "twilio's async retry": (partial(by_twilio_async, retries=2), BROKEN, TOO_MANY),
     "the function's retry": (tries_twice, LOST, TOO_MANY),
-    "backoff's retry": (
-        backoff.on_exception(backoff.constant, OSError, interval=0)(by_twilio),
-        LOST,
-        TOO_MANY,
-    ),
+    "backoff's retry": (with_backoff, LOST, TOO_MANY),
     "a payment before": (pays_first, SENT, TOO_MANY),
     "twilio's update": (lambda url: messages(url).create(to="+1").update(body=""), SENT, TOO_MANY),
     "resend's lost answer": (by_resend, LOST),
