@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from support.own_log import log
-from support.scripted_server import scripted
+from support.peers import scripted
 from support.snippets import snippets
 
 from effectlog import EffectLog, Retry, RunFailed, RunHeld, destinations, durable_task

@@ -190,12 +190,41 @@ def answering(
         def log_message(self, *_: Any) -> None:
             pass
 
-    server = HTTPServer(("127.0.0.1", 0), Handler)
-    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-    thread.start()
-    try:
-        yield f"http://127.0.0.1:{server.server_address[1]}", received
-    finally:
-        server.shutdown()
-        thread.join()
-        server.server_close()
+    with _serving_http(Handler) as url:
+        yield url, received
+
+
+@contextmanager
+def scripted(*answers: tuple[int, str] | None) -> Iterator[tuple[str, list[bytes]]]:
+    """Yield the URL and the bodies received. An answer is a status and a body, or None if it is lost."""
+    received: list[bytes] = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            received.append(self.rfile.read(int(self.headers["Content-Length"] or 0)))
+            if answer := answers[len(received) - 1]:
+                status, body = answer
+                self.send_response(status)
+                self.send_header("Content-Type", f"application/{'xml' if body[0] == '<' else 'json'}")
+                self.end_headers()
+                self.wfile.write(body.encode())
+
+        do_GET = do_POST
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    with _serving_http(Handler) as url:
+        yield url, received
+
+
+@contextmanager
+def _serving_http(handler: type[BaseHTTPRequestHandler]) -> Iterator[str]:
+    with HTTPServer(("127.0.0.1", 0), handler) as server:
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
+            thread.join()

@@ -59,7 +59,7 @@ def _cancel(own: Callable[[], asyncio.Task[Any] | None], message: object) -> boo
 def interrupts_of_loop() -> int:
     """Return how many times Ctrl-C has interrupted this thread's ``asyncio.run``.
 
-    A runner doesn't expose its count. If the name changes, a third Ctrl-C may be needed to end the wait for a
+    A runner doesn't expose its count. If the name changes, an interrupted async call no longer waits for its
     request. Tested in ``test_ctrl_c.py``.
     """
     for frame, _ in traceback.walk_stack(sys._getframe()):  # noqa: SLF001

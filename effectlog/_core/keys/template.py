@@ -217,7 +217,7 @@ class RunKeyTemplate(KeyTemplate):
                 {},
                 self._function,
             )
-            self._warned |= {field.name}
+            self._warned |= {field.name}  # Only now, so that a filter that raises refuses every such call.
         return text
 
     def may_give(self, key: str, arguments: Mapping[str, Any]) -> bool:

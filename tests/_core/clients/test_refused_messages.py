@@ -20,7 +20,7 @@ from botocore.config import Config
 from sendgrid import SendGridAPIClient
 from support import peers
 from support.own_log import log
-from support.scripted_server import scripted
+from support.peers import scripted
 from twilio.http.async_http_client import AsyncTwilioHttpClient
 from twilio.http.http_client import TwilioHttpClient
 from twilio.rest import Client
