@@ -133,7 +133,8 @@ def _sending(
         key = headers[_HEADER] = _derive(here, method.upper(), sent, identity)
     elif key and not here.is_own_key(key) and not patch_sdk():
         key = InventedKey(key)  # This release's random keys are unmarked, and must not pass for the caller's.
-    adapters = getattr(vars(client).get("_session"), "adapters", {}).values()
+    mounted = getattr(vars(client).get("_session"), "adapters", None)
+    adapters = mounted.values() if isinstance(mounted, dict) else ()  # A test may mock the session.
     sent.lost_try = not any(map(_note_retries, type(client).__mro__)) or any(map(has_retries, adapters))
     sent.v1 = _is_v1(here.destination) and not sent.path.startswith("/v2/")
     sent.our_key = identity is not None or here.is_own_key(key)

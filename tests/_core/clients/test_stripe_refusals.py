@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import httpx
 import pytest
@@ -396,6 +397,12 @@ async def test_a_lost_try_leaves_a_doubt_wherever_its_retry_is_decided(
     server.refusals, server.loses, task = [None, 400], 1, task_of(charge)
     assert [await outcome(log, task) for _ in range(2)] == ["doubt", "completed"]
     assert len(server.applied) == 1
+
+
+async def test_the_sdk_works_with_a_mocked_session(server: StripeServer, log: EffectLog, monkeypatch) -> None:
+    session = Mock(request=Mock(return_value=Mock(content=b"{}", status_code=200, headers={})))
+    monkeypatch.setattr(stripe, "default_http_client", stripe.RequestsClient(session=session))
+    assert (await outcome(log, task_of(charge)), server.keys) == ("completed", [])
 
 
 # --- Connected accounts -------------------------------------------------------------------------------------
