@@ -23,6 +23,7 @@ README = ROOT / "README.md"
 PAGES = sorted((ROOT / "docs").glob("*.md"))
 PAPERS = [README, *PAGES, *sorted((ROOT / "docs" / "api").glob("*.md")), ROOT / "effectlog" / "llms.txt"]
 TEXTS = {paper: paper.read_text(encoding="utf-8") for paper in PAPERS}
+NEEDS_A_SERVER = ROOT / "docs" / "postgresql.md"  # test_postgresql.py follows it.
 BLOCKS = [
     pytest.param(code, output_after(code, text), id=f"{paper.name}:{line}")
     for paper, text in TEXTS.items()
@@ -47,7 +48,9 @@ def test_a_snippet_runs_and_prints_what_its_page_shows(code: str, shown: str, tm
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
-    "page", [page for page in PAGES if "```console" in TEXTS[page]], ids=lambda page: page.name
+    "page",
+    [page for page in PAGES if "```console" in TEXTS[page] and page != NEEDS_A_SERVER],
+    ids=lambda page: page.name,
 )
 def test_a_reader_who_follows_a_page_sees_what_it_shows(page: Path, tmp_path: Path) -> None:
     if found := list(surprises(TEXTS[page], tmp_path)):

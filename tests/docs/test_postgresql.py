@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+import shlex
 from pathlib import Path
 
 import psycopg
 import pytest
 from support.postgres_server import copied_database
+from support.reader import surprises
 from support.snippets import code_blocks, run_snippet
 
 from effectlog import EffectLog
@@ -44,6 +46,13 @@ async def main() -> None:
 asyncio.run(main())
 """
 KEYS = [f"tenant-{tenant}:order:{order}" for tenant in range(6) for order in range(2)]
+
+
+@pytest.mark.slow
+def test_a_reader_with_an_empty_database_sees_what_the_page_shows(postgres_url: str, tmp_path: Path) -> None:
+    before, after = PAGE.split("postgresql://shop@db.example/shop")
+    with copied_database(postgres_url) as url:
+        assert list(surprises(before + shlex.quote(url) + after, tmp_path)) == []
 
 
 @pytest.mark.slow
