@@ -193,6 +193,12 @@ def test_plain_json_becomes_a_stripe_object() -> None:
         convert("pi_1", stripe.PaymentIntent)
 
 
+def test_an_object_from_plain_json_has_no_account_until_a_call_names_one(server: Any) -> None:
+    replayed(convert(INTENT, stripe.PaymentIntent)).capture()
+    replayed(convert(INTENT, stripe.PaymentIntent)).capture(stripe_account="acct_1")
+    assert [account for _, _, account in server.seen] == [None, "acct_1"]
+
+
 def test_a_nested_class_that_a_later_release_dropped_is_still_read() -> None:
     stored = b'{"!":"custom","c":"stripe._charge:Charge.Dropped","v":[{"a":1},{}]}'
     assert codec.decode(stored).a == 1

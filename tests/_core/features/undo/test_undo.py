@@ -325,6 +325,28 @@ async def test_an_undo_counts_towards_its_tasks_concurrency(log: EffectLog) -> N
         await child.result(20)
 
 
+async def test_an_undo_does_not_wait_for_its_tasks_concurrency_key(log: EffectLog) -> None:
+    begun, free = asyncio.Event(), asyncio.Event()
+
+    @durable_task(name="undo.keyed", concurrency_key="{customer}", retry=ONE_TRY)
+    async def keyed(customer: str, fails: bool) -> None:
+        if fails:
+            raise RefusedError
+        begun.set()
+        await free.wait()
+
+    async with log.worker(tasks=[keyed]):
+        first = await log.enqueue(keyed, "ann", True)
+        await reached(first, "failed")
+        second = await log.enqueue(keyed, "ann", False)
+        await begun.wait()
+        try:
+            await (await first.undo(by="ann")).result(20)
+            assert (await second.record()).state == "running"
+        finally:
+            free.set()
+
+
 async def test_an_undo_is_requested_without_the_workers_codec(store: str) -> None:
     class Reversed(JsonCodec):
         def encode(self, value: Any) -> bytes:
