@@ -80,7 +80,7 @@ SECTIONS = {
     "testing: `effectlog.testing`": {
         "effectlog.testing": "crash_matrix run_matrix CrashReport CrashResult EffectCount MovableClock *",
         "effectlog.testing.plugin": "effect_log django_effect_log movable_clock counting_destination "
-        "crash_matrix",
+        "crash_matrix effectlog_store",
         "effectlog.testing.destinations": "send *",
         "effectlog.testing.conformance": "*",
     },

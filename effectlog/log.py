@@ -136,14 +136,10 @@ class EffectLog:
         lease, heartbeat = checked_lease(lease, heartbeat)
         most = whole(max_value_bytes, "EffectLog(max_value_bytes", least=1)
         self._check_store = check_store
-        self._engine = Engine(resolve_store(store))
+        self._codec = codec or JsonCodec()
         seals = seals_of(fingerprint_secret)
-        codec = codec or JsonCodec()
-        self._runtime = Runtime(
-            self._engine, guarded(codec), seals, most, lease, heartbeat, weakref.ref(self), around
-        )
-        self._service = RunService(self._runtime, codec)
-        self._enqueuer = Enqueuer(self._runtime, self._service)
+        self._settings = guarded(self._codec), seals, most, lease, heartbeat, weakref.ref(self), around
+        self._use_store(resolve_store(store))
         self._owner: Owner | None = None
         self._workers: weakref.WeakSet[Worker] = weakref.WeakSet()
         self._inline: weakref.WeakSet[RunningAttempts] = weakref.WeakSet()
@@ -153,7 +149,17 @@ class EffectLog:
         self._closings: dict[int, Future[None]] = {}
         """The engine's close while it is under way, by process id. It outlasts a cancelled ``close``."""
         self._sync: SyncLog | None = None
+
+    def _use_store(self, store: Store) -> None:
+        """Build everything that depends on the store. The log must be closed."""
+        self._engine = Engine(store)
+        self._runtime = Runtime(self._engine, *self._settings)
+        self._service = RunService(self._runtime, self._codec)
+        self._enqueuer = Enqueuer(self._runtime, self._service)
         self._unclosed = Unclosed(self._engine)
+
+    def _before_open(self) -> None:
+        """Do nothing. The fixture ``effectlog_store`` patches this method to replace the store."""
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._engine.store.name}: {self._engine.state}>"
@@ -219,6 +225,7 @@ class EffectLog:
         if self._engine.inherited:  # The parent process owns what it had started.
             self._workers, self._inline = weakref.WeakSet(), weakref.WeakSet()
             self._unclosed.over()
+        self._before_open()
         opened = self._engine.start()
         self._owner = None
         try:

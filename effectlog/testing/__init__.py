@@ -3,6 +3,7 @@
 pytest finds these fixtures as soon as effectlog is installed::
 
     effect_log             an open log in a new file
+    effectlog_store        a new file in place of your application's store
     django_effect_log      a new log in place of a Django project's
     movable_clock          a clock for effect_log that only the test advances
     counting_destination   starts HTTP servers that count requests and effects

@@ -1,9 +1,4 @@
-"""Provides fixtures that pytest loads automatically when effectlog is installed.
-
-``effect_log`` is an open log in a temporary file. ``counting_destination`` starts simulated destinations,
-which count requests and effects separately and are closed after the test. ``movable_clock`` is a clock that
-the test advances. ``crash_matrix`` provides the function of the same name.
-"""
+"""Provides fixtures that pytest loads automatically when effectlog is installed."""
 
 from __future__ import annotations
 
@@ -16,8 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from effectlog._base import environment_log
+
 if TYPE_CHECKING:  # pytest loads this module in every project that has effectlog installed.
     from effectlog import EffectLog
+    from effectlog.store.protocol import Store
     from effectlog.testing import CountingDestination, MovableClock
 
 
@@ -27,10 +25,22 @@ def _django_store(action: str, holder: object = None) -> None:
         getattr(stores, action)(holder)
 
 
+def _refuse_early_log(log: EffectLog) -> None:
+    raise pytest.UsageError(
+        f"effectlog_store can't replace the store of {log!r}, which is opened outside the test. Open it in the "
+        "lifespan or a request, not at import. A fixture that opens it needs function scope and effectlog_store"
+    )
+
+
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_protocol() -> Iterator[None]:
+def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
     _django_store("keep")
-    yield
+    with pytest.MonkeyPatch.context() as patch:
+        if "effectlog_store" in getattr(
+            item, "fixturenames", ()
+        ):  # Fixtures of a wider scope come before it.
+            patch.setattr("effectlog.log.EffectLog._before_open", _refuse_early_log)
+        yield
     _django_store("clear")
 
 
@@ -46,7 +56,7 @@ def pytest_fixture_setup(fixturedef: Any, request: pytest.FixtureRequest) -> Ite
 
 @pytest.fixture
 def movable_clock() -> MovableClock:
-    """Return a clock that is frozen until ``advance(seconds)``. The test's ``effect_log`` uses this clock.
+    """Return a clock that waits for ``advance(seconds)``, for ``effect_log`` and ``effectlog_store``.
 
     For any other log, write ``EffectLog(SqliteStore(path, clock=movable_clock))``.
     """
@@ -55,15 +65,53 @@ def movable_clock() -> MovableClock:
     return MovableClock()
 
 
-@pytest.fixture
-def effect_log(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[EffectLog]:
-    """Provide an open log in a new file. Call ``effect_log.sync.run(task, …)``, or await ``run``."""
-    from effectlog import EffectLog  # noqa: PLC0415 - as above
+def _test_store(path: Path, request: pytest.FixtureRequest) -> Callable[[], Store]:
+    """Return a function that makes a store on this file, with the test's clock."""
     from effectlog.store.sqlite import SqliteStore  # noqa: PLC0415 - as above
 
-    moved = "movable_clock" in request.fixturenames
-    clock = request.getfixturevalue("movable_clock") if moved else None
-    log = EffectLog(SqliteStore(tmp_path / "effects.db", clock=clock))
+    clock = request.getfixturevalue("movable_clock") if "movable_clock" in request.fixturenames else None
+    return lambda: SqliteStore(path, clock=clock)
+
+
+@pytest.fixture
+def effectlog_store(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Path]:
+    """Make every log that opens during the test use one new SQLite file, and provide that file's path.
+
+    A log keeps its other settings, and is closed after the test. ``effect_log`` and ``EFFECTLOG_STORE`` get
+    the same file. A log on another file in ``tmp_path`` stays there. A log that opens earlier fails the test.
+    """
+    from effectlog._core.context import open_logs  # noqa: PLC0415 - as above
+
+    for log in list(open_logs):
+        _refuse_early_log(log)
+    new_store = _test_store(path := tmp_path / "effects.db", request)
+    name, seen = new_store().name, set()
+
+    def replace_store(log: EffectLog) -> None:
+        if log not in seen:
+            seen.add(log)
+            own, use = log.run_service.engine.store, log._use_store  # noqa: SLF001 - ours
+            if own.name == name or not own.name.startswith(name.removesuffix(path.name)):
+                use(new_store())
+                afterwards.callback(use, own)
+            afterwards.callback(log.sync.close)
+
+    with pytest.MonkeyPatch.context() as patch, ExitStack() as afterwards:
+        patch.setattr("effectlog.log.EffectLog._before_open", replace_store)
+        patch.setattr(environment_log, "logs", {})
+        patch.setenv("EFFECTLOG_STORE", str(path))
+        yield path
+
+
+@pytest.fixture
+def effect_log(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[EffectLog]:
+    """Provide an open log in a new file. A plain call of a task with ``key=`` uses it."""
+    from effectlog import EffectLog  # noqa: PLC0415 - as above
+
+    log = EffectLog(_test_store(path := tmp_path / "effects.db", request)())
+    if "effectlog_store" in request.fixturenames:  # Plain calls then prefer the application's log.
+        request.getfixturevalue("effectlog_store")
+        log = environment_log.logs.setdefault(str(path), log)
     log.sync.open()
     try:
         yield log
