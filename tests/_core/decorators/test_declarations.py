@@ -119,3 +119,11 @@ def test_a_delay_may_be_a_timedelta() -> None:
 
 def test_a_retry_without_a_longest_delay_stays_a_moment_that_can_be_stored() -> None:
     assert Retry(max_delay=math.inf, backoff=10.0).delay_after(5_000) < 101 * 366 * 86_400
+
+
+def test_a_misspelt_policy_is_refused_before_any_call_with_the_choices() -> None:
+    """Type checkers accept any text here, because released programs pass a ``str``."""
+    with pytest.raises(
+        ConfigurationError, match="send: in_doubt='hodl' is not 'resend', 'hold' or a look-up"
+    ):
+        effect(key="mail", in_doubt="hodl")(send)

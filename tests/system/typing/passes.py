@@ -1,8 +1,10 @@
 """Lines that must type-check: the decorators keep what a function takes and gives."""
 
+import os
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
-from typing import Any, TypeVar, assert_type
+from enum import StrEnum
+from typing import Any, LiteralString, TypedDict, TypeVar, assert_type
 
 from effectlog import (
     Destination,
@@ -251,3 +253,30 @@ async def in_methods(log: EffectLog) -> None:
     found = service.last
     if found is not None:
         assert_type(await found.result(), str)
+
+
+# Every release has accepted these policies. A Literal for in_doubt= would catch a typo, but reject them.
+
+POLICY = "hold"
+
+
+class Settings:
+    policy = "hold"
+
+
+class Choice(StrEnum):
+    HOLD = "hold"
+
+
+class Options(TypedDict):
+    in_doubt: str
+
+
+def policies_that_are_not_literals(policy: str, written: LiteralString, options: Options) -> None:
+    effect("charge", in_doubt=POLICY)
+    effect("charge", in_doubt=Settings.policy)
+    effect("charge", in_doubt=Choice.HOLD)
+    effect("charge", in_doubt=os.environ["POLICY"])
+    effect("charge", in_doubt=policy)
+    effect("charge", in_doubt=written)
+    effect("charge", **options)
