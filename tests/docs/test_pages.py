@@ -23,6 +23,7 @@ README = ROOT / "README.md"
 PAGES = sorted((ROOT / "docs").glob("*.md"))
 PAPERS = [README, *PAGES, *sorted((ROOT / "docs" / "api").glob("*.md")), ROOT / "effectlog" / "llms.txt"]
 TEXTS = {paper: paper.read_text(encoding="utf-8") for paper in PAPERS}
+NEEDS_A_RELEASE = ROOT / "docs" / "upgrading.md"  # test_upgrading.py follows it.
 NEEDS_A_SERVER = ROOT / "docs" / "postgresql.md"  # test_postgresql.py follows it.
 BLOCKS = [
     pytest.param(code, output_after(code, text), id=f"{paper.name}:{line}")
@@ -49,7 +50,7 @@ def test_a_snippet_runs_and_prints_what_its_page_shows(code: str, shown: str, tm
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     "page",
-    [page for page in PAGES if "```console" in TEXTS[page] and page != NEEDS_A_SERVER],
+    [page for page in PAGES if "```console" in TEXTS[page] and page not in (NEEDS_A_SERVER, NEEDS_A_RELEASE)],
     ids=lambda page: page.name,
 )
 def test_a_reader_who_follows_a_page_sees_what_it_shows(page: Path, tmp_path: Path) -> None:
@@ -166,8 +167,8 @@ def test_the_layers_that_the_page_shows_are_those_of_the_law() -> None:
     def shown(rows: str, text: str) -> list[set[str]]:
         return [set(re.findall(r"`(\w+)", row)) for row in reversed(re.findall(rows, text, re.MULTILINE))]
 
-    first_screen = "\n".join(page.splitlines()[:20])
-    assert shown(r"^\| \d \| ([^|]*) \|", first_screen) == [set(layer.split()) for layer in law["LAYERS"]]
+    layers = page.partition("## Layers")[2].partition("\n## ")[0]
+    assert shown(r"^\| \d \| ([^|]*) \|", layers) == [set(layer.split()) for layer in law["LAYERS"]]
     core = page.partition("## The core")[2].partition("\n## ")[0]
     assert shown(r"^\| (`[^|]*) \|", core) == [
         {*one.split()} - {"__init__"} for one in law["FLOORS"]["_core"]
