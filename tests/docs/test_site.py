@@ -13,7 +13,7 @@ from pathlib import Path
 from urllib.parse import unquote, urldefrag
 
 import pytest
-from playwright.async_api import async_playwright, expect
+from playwright.async_api import Page, async_playwright, expect
 from ui.conftest import CHROMIUM, QUIET
 
 pytestmark = pytest.mark.slow
@@ -50,6 +50,15 @@ def broken_links(site: Path) -> list[str]:
     return broken
 
 
+async def cut_off(page: Page) -> list[str]:
+    """The code blocks that a reader would have to scroll sideways."""
+    return await page.locator("article pre").evaluate_all(
+        """blocks => blocks
+            .filter(pre => pre.scrollWidth > pre.clientWidth || pre.getBoundingClientRect().right > innerWidth)
+            .map(pre => `${location.pathname} at ${innerWidth}px: ${pre.innerText.slice(0, 40)}`)"""
+    )
+
+
 @pytest.mark.browser
 async def test_the_site_builds_and_is_searched_without_other_hosts(tmp_path: Path, address: str) -> None:
     """One test, because the build takes most of the time. The site lies below a path, as on most hosts."""
@@ -80,6 +89,12 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(tmp_path: Pat
         assert sorted(sidebar) == [site + name for name in PAGES]
         for url in sidebar:
             await page.goto(url)
+            complaints += await cut_off(page)
+        for name in ("index.html", "docs/http.html"):
+            await page.goto(site + name)
+            for width in (800, 1024, 1216, 1366, 1440, 1560, 1920, 1280):  # Each layout but the phone's.
+                await page.set_viewport_size({"width": width, "height": 720})
+                complaints += await cut_off(page)
 
         await page.get_by_placeholder("Search").fill("approval_within")
         await page.keyboard.press("Enter")
