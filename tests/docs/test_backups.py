@@ -31,8 +31,8 @@ if __name__ == "__main__":
 """
 
 
-def command(name: str, order: str = "") -> str:
-    (shown,) = re.findall(rf"effectlog {name} [^`\n]+", PAGE)
+def command(name: str, order: str) -> str:
+    (shown,) = re.findall(rf"`(effectlog {name} [^`]+)`", PAGE)
     return shown.replace("KEY", order).replace("MODULE:TASK ARGS", f"""shop:pay '["{order}"]'""")
 
 
@@ -41,7 +41,7 @@ def test_orders_that_were_paid_after_the_backup_are_not_paid_again(tmp_path: Pat
     (tmp_path / "shop.py").write_text(SHOP)
     with closing(Shell(tmp_path)) as shell:
         shell.enter("export EFFECTLOG_STORE=orders.db; python shop.py outage")
-        shell.enter(f"{command('enqueue', 'pending')}; {command('backup')}")
+        shell.enter(f"{command('enqueue', 'pending')}; effectlog backup copy.db")
         for _ in range(2):  # Without the page's steps, the restored store pays them all again.
             assert shell.enter("python shop.py") == "charged\n" * 3
             shell.enter("rm -f orders.db-wal orders.db-shm; cp copy.db orders.db")

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from textwrap import indent
 
 import pytest
 from support.snippets import code_blocks
@@ -20,8 +21,8 @@ from effectlog import EffectLog
 pytestmark = pytest.mark.slow
 
 PAGE = (Path(__file__).parents[2] / "docs" / "cron.md").read_text(encoding="utf-8")
-(SCRIPT,) = code_blocks(PAGE, "py")
-_, KILL, RESOLVE = code_blocks(PAGE, "sh")
+SCRIPT, INVOICES = code_blocks(PAGE, "py")
+(RESOLVE,) = re.findall(r"^\$ (effectlog resolve .*)$", PAGE, re.MULTILINE)
 (CRON_COMMAND,) = re.findall(r"^30 2 \* \* \* (.*)$", PAGE, re.MULTILINE)
 SOON = 30.0
 QUIET = (0, "")
@@ -38,8 +39,8 @@ class Machine:
         (self.folder / "outbox.txt").touch()
         self.script = SCRIPT
         # A mail takes until the test sends a line, or no time once the input is closed.
-        self.edit("time.sleep(2)", "sys.stdin.readline()")
-        assert self.shell(KILL.splitlines()[0]) == QUIET
+        self.edit("    if customer ==", "    sys.stdin.readline()\n    if customer ==")
+        (self.folder / "customers.txt").write_text("ann bob cy")
         now = datetime.now(UTC)
         self._east = (12 - now.hour) % 24 or 1  # Around noon, so that no real midnight falls into the test.
         day = (now + timedelta(hours=self._east)).date()
@@ -71,8 +72,8 @@ class Machine:
         command = CRON_COMMAND.replace("/srv/mail", str(self.folder))
         return self._start(f"exec {command}", self._home, TZ=self._zone(day))
 
-    def shell(self, commands: str, day: str | None = None) -> tuple[int, str]:
-        return finish(self._start(commands, self.folder, TZ=self._zone(day) if day else "UTC"))
+    def shell(self, commands: str) -> tuple[int, str]:
+        return finish(self._start(commands, self.folder))
 
     def mails(self, day: str) -> list[str]:
         return re.findall(rf"^{day} (\w+)\n", (self.folder / "outbox.txt").read_text(), re.MULTILINE)
@@ -117,7 +118,7 @@ def test_a_run_killed_yesterday_is_reported_today_and_ends_with_its_own_customer
     assert machine.mails(machine.yesterday) == ["ann", "bob"]
     assert machine.mails(machine.today) == ["ann", "dee"]
 
-    status, output = machine.shell(RESOLVE.replace("$(date +%F)", machine.yesterday), machine.today)
+    status, output = machine.shell(".venv/bin/" + RESOLVE.replace("2025-03-02", machine.yesterday))
     assert status == 0, output
     assert finish(machine.cron(machine.today)) == QUIET
     assert machine.mails(machine.yesterday) == ["ann", "bob", "cy"]
@@ -148,3 +149,30 @@ def test_a_failed_run_is_reported_and_the_next_start_resumes_it(machine: Machine
     assert machine.mails(machine.yesterday) == machine.mails(machine.today) == ["ann", "bob", "cy"]
     with EffectLog(machine.folder / "nightly.db") as log:
         assert log.sync.list_runs() == []
+
+
+PAY_INVOICE = """
+from effectlog import RunPurged
+invoices = ["good", "late", "never"]
+
+@durable_task(retry="caller")
+@effect(key="pay", in_doubt="hold", not_applied=ConnectionRefusedError)
+def pay_invoice(invoice: str) -> None:
+    if invoice in os.environ["DOWN"]:
+        raise ConnectionRefusedError
+    print(invoice, "is paid")
+
+"""
+
+
+def test_an_invoice_that_is_listed_every_night_is_paid_once(machine: Machine) -> None:
+    def night(day: int, down: str) -> list[str]:
+        status, output = machine.shell(f"DOWN={down} .venv/bin/python nightly.py 2025-03-0{day} 2>log")
+        assert status == 0
+        return [line.partition(":")[0] for line in output.splitlines()]
+
+    machine.edit("if __name__", f"{indent(INVOICES, '    ')}{PAY_INVOICE}if __name__")
+    assert night(1, down="late,never") == ["good is paid", "late is unpaid", "never is unpaid"]
+    machine.edit("timedelta(days=30)", "timedelta(0)")
+    assert night(2, down="never") == ["late is paid", "never is unpaid"]
+    assert night(3, down="") == ["never needs a check"]
