@@ -53,7 +53,8 @@ def test_a_stored_sample_keeps_its_runs_and_its_format_decides_the_way_back(
     with closing(Shell(tmp_path)) as shell:
 
         def lists_all_runs(version: str, file: str) -> bool:
-            listed = shell.enter(f"{version}/bin/effectlog runs --json --limit 1000 --store {file}")
+            shell.enter(f"{version}/bin/effectlog runs --json --limit 1000 --store {file} > listed")
+            listed = (tmp_path / "listed").read_text(encoding="utf-8")
             return all(run_id in listed for run_id in expected(sample)["runs"])
 
         shell.enter("\n".join(re.findall(r"(?m)^\$ (export .*|.* backup .*|.* migrate)$", PAGE)))
