@@ -346,7 +346,7 @@ def _apply_to_runs(  # noqa: C901
         )
         _, refused = await log.run_service.each(chosen, partial(act_and_count, log))
         if not done and not refused:
-            await _explain_key(log.run_service, chosen.idempotency_key)
+            await _explain_key(log.run_service, chosen.idempotency_key, verb)
             await _explain_no_runs(log.run_service, chosen)
         return refused
 
@@ -388,12 +388,14 @@ def _states(found: Iterable[StoredSummary]) -> str:
     return "; ".join(f"run {one.row.id} of {one.row.task} is {one.row.state}" for one in found)
 
 
-async def _explain_key(log: RunService, key: str | None) -> None:
+async def _explain_key(log: RunService, key: str | None, verb: str) -> None:
     """Explain on standard error why ``--key`` selected no run to act on."""
     if key is not None:
         found = await log.find(run_filter("runs", {"idempotency_key": key}, limit=5))
         others = _states(found)
         why = others and f"the key exists, but its state or a filter rules it out (see --state): {others}"
+        if verb == "retried" and [one.row.state for one in found] == [RunState.SUCCEEDED]:
+            why += f". {log.how_to_repeat(found[0].row.id)}"
         echo(f"effectlog: {one_line(why or RunName('', key, None).missing())}", err=True)
 
 

@@ -71,6 +71,14 @@ def backup(cli: Invocation, file: str) -> None:
 
 _ENDED = tuple(state for state in RunState if state.ended)
 _COUNTED = 10_000
+_KEEPS_KEYS = (
+    "effectlog: the run keys would be kept for ever. While you develop, add --keep-keys 0s, so that the next "
+    "call sends every effect again"
+)
+_KEPT_KEYS = (
+    "effectlog: the run keys are kept for ever. To execute the task again while you develop, use another key "
+    "or an empty store, and erase with --keep-keys 0s next time"
+)
 _FREES_KEYS = (
     "effectlog: warning: without --keep-keys, a late repeat of a purged run is executed again, and pays "
     "again. Keep the keys for longer than a repeat can take, such as --keep-keys 400d"
@@ -136,7 +144,7 @@ async def _loss(log: RunService, age: timedelta, states: tuple[RunState, ...]) -
 )
 @keep_keys_option("for ever")
 @click.option("--yes", is_flag=True, help="Delete the runs. Without it, they are only listed.")
-def erase(
+def erase(  # noqa: C901
     cli: Invocation,
     run_ids: tuple[str, ...],
     run: RunName,
@@ -185,6 +193,8 @@ def erase(
     lines += [f"{run_id} left: {why}; give its id to erase it" for run_id, why in done.left.items()]
     lines += [f"{counted(len(done.erased), 'run')} {verb}"]
     cli.report(asdict(done) | {"preview": not yes}, "\n".join(map(one_line, lines)))
+    if keep_keys is None and not correlation and any(plan.runs[one].idempotency_key for one in done.erased):
+        echo(_KEPT_KEYS if yes else _KEEPS_KEYS, err=True)
     if correlation and not plan.runs and not done.left:
         echo(f"effectlog: no run has the correlation id {shown(correlation)}", err=True)
     problems = (

@@ -26,6 +26,7 @@ from effectlog._core.worker.takeover import dead_owners
 from effectlog.codec import Codec
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
 from effectlog.store import commands as c
+from effectlog.store.from_url import store_flag
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import EffectRow, RunRow, StoredRun, StoredSummary
 from effectlog.store.rules.undo import NO_WAY_BACK
@@ -171,7 +172,14 @@ class RunService:
             reason = f"it is {outcome.state}, and only failed and cancelled runs are retried"
             if outcome.state is RunState.HELD:
                 reason += "; resolve its effect in doubt instead"
+            elif outcome.state is RunState.SUCCEEDED:
+                reason += f". {self.how_to_repeat(run_id)}"
         raise ActionRefused(f"run {run_id} is not retried: {reason}", run_id=run_id, reason=reason)
+
+    def how_to_repeat(self, run_id: str) -> str:
+        """Say how to execute a succeeded run again. The command lacks ``--yes``, because it pays twice."""
+        erase = f"effectlog erase {run_id} --keep-keys 0s{store_flag(self.engine.store.name)}"
+        return f"While you develop, '{erase}' lets the next call send every effect again"
 
     async def _move(self, command: c.CancelRun | c.RetryRun) -> c.Outcome:
         """Apply a command. If the run has an owner, apply the command again with the set of dead owners."""
