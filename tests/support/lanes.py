@@ -48,7 +48,7 @@ NEEDED_IN = {
         _core/features/approvals/test_changed_calls.py _core/features/approvals/test_open_questions.py
         _core/keys _core/runs/test_on_dead.py _core/runs/test_search.py _core/runs/within _core/telemetry
         _core/test_child_processes.py _core/effects/test_codec_outage.py system/test_ordinary_day.py
-        _core/attempt/test_sessions.py
+        _core/attempt/test_sessions.py _core/runs/test_live_errors.py
     """,
     "history": "released/programs released/migrations",
 }

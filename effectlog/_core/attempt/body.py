@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from effectlog._base.internals.of_asyncio import beneath_wait_for, main_task
+from effectlog._base.quitting import CALLED_EXIT
 from effectlog._core.attempt.stop import Stop
 from effectlog.errors import EffectLogControl
 
@@ -123,7 +124,7 @@ async def contained(function: Callable[[], Awaitable[Any]], what: str) -> Any:
     try:
         return await function()
     except SystemExit as error:
-        raise RuntimeError(f"the {what} called sys.exit({error.code!r})") from error
+        raise RuntimeError(f"the {what} {CALLED_EXIT}({error.code!r})") from error
 
 
 def retrieve_exception(task: asyncio.Task[Any]) -> None:

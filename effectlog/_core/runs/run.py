@@ -391,6 +391,9 @@ async def why_held(log: RunService, run: StoredRun) -> RunHeld:
         in_doubt=tuple(effect.name for effect in run.effects if effect.key in doubts),
         to_approve=tuple(question.effect for question in questions if question.open),
     )
+    raised = next((one.error for one in run.effects if one.key in doubts and one.error), None)
+    if raised is not None and raised.traceback:
+        held.add_note(f"\nThe effect had raised:\n\n{raised.traceback}")
     if (error := run.row.error) is not None:  # The error explains why a person must decide.
         cause = "" if error.type.startswith("effectlog.") else f"The cause: {error.type}: "
         held.add_note(f"{cause}{error.message}".removesuffix(": "))

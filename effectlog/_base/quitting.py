@@ -1,0 +1,38 @@
+"""Recognises the exceptions by which a program or a person at a debugger says "stop".
+
+A worker treats them as any other error. A caller that executes its own run doesn't try again after one.
+"""
+
+from __future__ import annotations
+
+from effectlog._base.error_info import leaves, type_name, with_causes
+from effectlog._base.model import QUIT, ErrorInfo
+from effectlog.errors import EffectFailed, RunFailed, RunHeld
+
+CALLED_EXIT = "called sys.exit"
+"""Stands in the RuntimeError that keeps a SystemExit from ending an event loop."""
+_OF_DEBUGGERS = {"bdb.BdbQuit", "_pytest.outcomes.Exit"}
+
+
+def quit_in(error: BaseException | None) -> BaseException | None:
+    """Return the SystemExit, or the debugger's ``quit``, that has led to this error.
+
+    An ``except Exception`` wraps a ``quit`` by accident. Code that wraps a SystemExit has meant to stop it.
+    """
+    for one in with_causes(error) if error is not None else ():
+        if type_name(type(one)) in _OF_DEBUGGERS:
+            return one
+        if isinstance(one.__cause__, SystemExit) and _is_our_wrapper(one):
+            return one.__cause__
+    exits = (leaf for leaf in leaves(error) if isinstance(leaf, SystemExit))
+    return next((one for one in exits if not isinstance(one, EffectFailed)), None)  # Unless it is in final=.
+
+
+def was_quit(error: ErrorInfo | None) -> bool:
+    return error is not None and error.type == QUIT
+
+
+def _is_our_wrapper(error: BaseException) -> bool:
+    return (
+        CALLED_EXIT in str(error) if type(error) is RuntimeError else isinstance(error, RunFailed | RunHeld)
+    )
