@@ -1,0 +1,92 @@
+"""What the page "Develop and debug" says of pdb, pytest's debugger and notebooks holds with those tools."""
+
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from jupyter_client.manager import KernelManager
+from support.snippets import code_blocks
+from support.terminal import Terminal
+
+pytestmark = pytest.mark.slow
+
+PAGE = (Path(__file__).parents[2] / "docs" / "develop.md").read_text(encoding="utf-8")
+SHOP, *_, OPEN, CALL, REOPEN = code_blocks(PAGE, "py")
+PAY = ("shop.py", "A-1", "2")
+
+
+@pytest.fixture
+def python(tmp_path):
+    def run(*arguments, before_charge="pass", typed=""):
+        shop = SHOP.replace(', retry="caller"', "").replace(
+            "    charge(", f"    {before_charge}\n    charge("
+        )
+        (tmp_path / "shop.py").write_text(shop)
+        command = [sys.executable, "-B", *arguments]
+        return subprocess.run(command, cwd=tmp_path, input=typed, capture_output=True, text=True, check=False)
+
+    return run
+
+
+def test_a_script_that_exits_keeps_its_status_each_time(python):
+    for _ in range(2):
+        done = python(*PAY, before_charge="print('begun'); sys.exit(3)")
+        assert (done.returncode, done.stdout, done.stderr) == (3, "begun\n", "")
+
+
+def test_pdbs_quit_stops_before_the_charge_and_the_next_call_makes_it(python):
+    done = python(*PAY, before_charge="breakpoint()", typed="quit\ny\n" + "continue\n" * 3)
+    assert (done.stdout.count("(Pdb)"), "charging" in done.stdout) == (1, False)
+    assert python(*PAY).stdout == "charging 1200\n600 cents each\n"
+
+
+def test_a_quit_under_pytest_ends_the_tests(python, tmp_path):
+    (tmp_path / "test_shop.py").write_text("import shop\ndef test_pay(effect_log): shop.pay('A-1', 2)")
+    done = python("-m", "pytest", before_charge="breakpoint()", typed="quit\ny\n" + "continue\n" * 3)
+    assert (done.stdout.count("(Pdb)"), done.returncode) == (1, pytest.ExitCode.INTERRUPTED)
+
+
+def test_a_break_that_pdb_misses_is_warned_of_at_the_task(python):
+    line = SHOP.splitlines().index('    print("charging", cents)') + 1
+    done = python("-m", "pdb", *PAY, typed=f"break {line}\ncontinue\n")
+    assert "charging 1200" in done.stdout
+    assert re.search(r"shop\.py:\d+: EffectLogWarning: .*write breakpoint\(\)", done.stderr)
+    assert python("-m", "pdb", "shop.py", "A-2", "2", typed="continue\n").stderr == ""
+
+
+def test_retry_and_erase_name_the_way_to_run_a_task_again(python, tmp_path):
+    terminal, key = Terminal(tmp_path, str(tmp_path / "dev.db")), ("--key", "order:A-1")
+    python(*PAY)
+    assert "add --keep-keys 0s" in terminal("erase", *key).err
+    refused = terminal("retry", *key)
+    (advice,) = re.findall(r"'effectlog (erase .*)'", refused.err)
+    assert advice in terminal("retry", advice.split()[1]).err
+    assert terminal(*shlex.split(advice), "--yes").err == ""
+    assert "charging" in python(*PAY).stdout
+    assert "--keep-keys 0s next time" in terminal("erase", *key, "--yes").err
+    assert re.search("RunPurged: .*--keep-keys 0s", python(*PAY).stderr)
+
+
+def test_the_cells_charge_once_until_the_log_is_reopened(tmp_path, monkeypatch):
+    (tmp_path / "shop.py").write_text(SHOP)
+    monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
+    manager = KernelManager()
+    manager.start_kernel(cwd=str(tmp_path))
+    client = manager.client()
+    client.start_channels()
+
+    def charges(cell):
+        shown = []
+        reply = client.execute_interactive(cell, timeout=60, output_hook=shown.append)["content"]
+        assert reply["status"] == "ok", reply
+        return "".join(one["content"].get("text", "") for one in shown).count("charging")
+
+    try:
+        client.wait_for_ready(60)
+        assert [charges(cell) for cell in (OPEN, CALL, CALL, REOPEN, CALL)] == [0, 1, 0, 0, 1]
+    finally:
+        client.stop_channels()
+        manager.shutdown_kernel(now=True)
