@@ -27,6 +27,7 @@ TRACEBACK_LIMIT = 16_384
 _ORIGINAL = "The effect had failed with:"
 TASK_HEADING = "The task had failed with:"
 """``is_final`` looks for these two headings in stored tracebacks, so they must never change."""
+DOUBT_HEADING = "The effect had raised:"
 _HANDLED = "An earlier effect had failed with:"
 """Replaces ``_ORIGINAL`` where a traceback only quotes a final error that the task has handled."""
 _HEADINGS = (

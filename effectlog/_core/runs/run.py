@@ -12,7 +12,14 @@ from functools import partial
 from typing import Any, Generic, TypeVar, cast
 from weakref import WeakKeyDictionary
 
-from effectlog._base.error_info import TASK_HEADING, as_run_failed, is_final, type_name, with_original
+from effectlog._base.error_info import (
+    DOUBT_HEADING,
+    TASK_HEADING,
+    as_run_failed,
+    is_final,
+    type_name,
+    with_original,
+)
 from effectlog._base.internals.callers import waiting_line
 from effectlog._base.model import MAIL, ErrorInfo, RunRecord, RunState
 from effectlog._base.printable import NEXT_CALL, ONLY_REPLAYED, effect_command, one_line
@@ -393,7 +400,7 @@ async def why_held(log: RunService, run: StoredRun) -> RunHeld:
     )
     raised = next((one.error for one in run.effects if one.key in doubts and one.error), None)
     if raised is not None and raised.traceback:
-        held.add_note(f"\nThe effect had raised:\n\n{raised.traceback}")
+        held.add_note(f"\n{DOUBT_HEADING}\n\n{raised.traceback}")
     if (error := run.row.error) is not None:  # The error explains why a person must decide.
         cause = "" if error.type.startswith("effectlog.") else f"The cause: {error.type}: "
         held.add_note(f"{cause}{error.message}".removesuffix(": "))

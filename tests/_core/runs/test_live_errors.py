@@ -109,7 +109,7 @@ def test_a_post_mortem_stands_in_the_frame_that_raised(log, call, kind):
     debugger.reset()
     debugger.interaction(None, raised.tb)
     assert "(Pdb) 1999" in screen.getvalue()
-    assert isinstance(raised.value.__cause__ or raised.value, ZeroDivisionError)
+    assert isinstance(raised.value.__cause__, ZeroDivisionError) == (kind is RunHeld)
 
 
 @each_call
