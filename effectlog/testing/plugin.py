@@ -36,9 +36,8 @@ def _refuse_early_log(log: EffectLog) -> None:
 def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
     _django_store("keep")
     with pytest.MonkeyPatch.context() as patch:
-        if "effectlog_store" in getattr(
-            item, "fixturenames", ()
-        ):  # Fixtures of a wider scope come before it.
+        # Fixtures of a wider scope are set up before it.
+        if "effectlog_store" in getattr(item, "fixturenames", ()):
             patch.setattr("effectlog.log.EffectLog._before_open", _refuse_early_log)
         yield
     _django_store("clear")
