@@ -38,9 +38,15 @@ C = TypeVar("C", bound=type)
 REGISTER = "call effectlog.codec.register(cls, encode=…, decode=…) for its class"
 """The cure for any class, as the end of a refusal."""
 
+
+def real_class(cls: Any) -> Any:
+    """Undo freezegun, which replaces ``date`` and ``datetime`` even in a module that is being imported."""
+    return cls.__base__ if cls.__module__ == "freezegun.api" else cls
+
+
 SUBCLASSED = (str, int, float, bytes, list, dict, tuple, set, frozenset)
 _FIXED: tuple[type, ...] = (*SUBCLASSED, bool, object, Counter, OrderedDict, defaultdict, Decimal, UUID)
-_FIXED += (date, datetime, time, timedelta)
+_FIXED += (real_class(date), real_class(datetime), time, timedelta)
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

@@ -29,6 +29,7 @@ from effectlog.codec.classes import (
     is_record,
     is_storable,
     item,
+    real_class,
     registered_form,
     type_name,
 )
@@ -208,11 +209,22 @@ def _convert(value: object, annotation: Any) -> Any:
             )
     if any(is_pydantic(cls) for cls in classes_in(annotation)):
         return sys.modules["pydantic"].TypeAdapter(annotation).validate_python(value)
+    text_keys = _has_text_keys(value)
     try:
-        return msgspec.convert(value, annotation, dec_hook=_instance, str_keys=_has_text_keys(value))
+        return msgspec.convert(value, annotation, dec_hook=_instance, str_keys=text_keys)
+    except msgspec.ValidationError as error:
+        if "FakeDate" not in str(error):
+            raise
+        return msgspec.convert(_with_real_dates(value), annotation, dec_hook=_instance, str_keys=text_keys)
     except TypeError:
         # msgspec does not support some annotations, such as a union of two classes.
         return _by_parts(value, annotation)
+
+
+def _with_real_dates(value: Any) -> Any:
+    if (cls := type(value)) in (dict, list, tuple, set, frozenset):
+        return cls(map(_with_real_dates, value.items() if cls is dict else value))
+    return value if real_class(cls) is cls else real_class(cls)(*value.__reduce_ex__(4)[1])
 
 
 def _has_text_keys(value: object) -> bool:
@@ -223,6 +235,8 @@ def _instance(cls: type, value: object) -> object:
     cls = typing.get_origin(cls) or cls
     if isinstance(value, cls):
         return value
+    if (real := real_class(cls)) is not cls:
+        return msgspec.convert(value, real)
     if (form := form_of(cls)) and (build := form.parse or form.decode):
         return build(cls, convert(value, _taken_by(build)))
     if is_pydantic(cls):

@@ -348,6 +348,8 @@ class Tagger:
             custom := self._custom(form, value, depth)
         ) is not NotImplemented:
             return custom
+        if scalar := _SCALARS.get(classes.real_class(cls)):
+            return scalar(value, depth)
         if isinstance(value, Enum):
             return {TAG: "enum", "c": self._name(cls), "v": _member(value)}
         if isinstance(value, tuple) and classes.is_namedtuple(cls) and not getattr(value, "__dict__", None):
@@ -454,10 +456,10 @@ _SIZED: dict[type, Callable[[Tagger, Any, int], Any]] = {
 }
 _SCALARS: dict[type, Callable[[Any, int], Any]] = {
     float: _float,
-    date: _scalar("date", date.isoformat),
+    classes.real_class(date): _scalar("date", date.isoformat),
     timedelta: _scalar("timedelta", lambda value: [value.days, value.seconds, value.microseconds]),
     UUID: _scalar("uuid", str),
-    datetime: lambda value, _: {TAG: "datetime", **_moment_parts(value)},
+    classes.real_class(datetime): lambda value, _: {TAG: "datetime", **_moment_parts(value)},
     time: lambda value, _: {TAG: "time", **_moment_parts(value)},
     type(msgspec.UNSET): lambda _value, _depth: {TAG: "unset"},
     OwnError: lambda value, _: value.value,  # ``ErrorInfo.type`` may be this enum. Store it as a string.

@@ -61,4 +61,4 @@ def run_tasks(timeout: float = 60) -> None:
 
     commit()  # Before the first claim, so that priorities and turns decide the order.
     with log.worker(concurrency=1):
-        wait_until_idle(log.list_runs, timeout, refill=commit)
+        wait_until_idle(log.list_runs, get_log().run_service.engine.store.clock, timeout, refill=commit)

@@ -69,6 +69,7 @@ ONLY_IN = {
     "psycopg": "effectlog.store.postgres",
     "cronsim": "effectlog.store.rules.schedules",
     "wrapt": (
+        "effectlog._core.engine.engine",
         "effectlog._core.attempt.sessions",
         "effectlog._core.decorators",
         "effectlog._core.clients.stripe_sdk",

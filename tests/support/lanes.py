@@ -49,6 +49,7 @@ NEEDED_IN = {
         _core/keys _core/runs/test_on_dead.py _core/runs/test_search.py _core/runs/within _core/telemetry
         _core/test_child_processes.py _core/effects/test_codec_outage.py system/test_ordinary_day.py
         _core/attempt/test_sessions.py _core/runs/test_live_errors.py
+        system/test_frozen_time.py
     """,
     "history": "released/programs released/migrations",
 }

@@ -27,6 +27,7 @@ from effectlog._core.attempt.calls import InFlight
 from effectlog._core.attempt.concurrent_work import CallerLeft, result_of, shielded_from_anyio
 from effectlog._core.attempt.writes import record_failures
 from effectlog._core.context import Request, place
+from effectlog.clock import let_pass
 from effectlog.errors import EffectConflict, EffectLogControl
 from effectlog.store import commands as c
 from effectlog.store.protocol import Store
@@ -179,6 +180,9 @@ class Sleep(Operation[None]):
 
     attempt: Attempt
     seconds: float
+
+    def __post_init__(self) -> None:
+        let_pass(self.attempt.engine.store.clock, self.seconds)
 
     def block(self) -> None:
         self.attempt.wait_for_stop(self.seconds)

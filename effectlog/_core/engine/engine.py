@@ -30,7 +30,10 @@ from functools import cached_property, partial
 from queue import SimpleQueue
 from typing import Any, Protocol, TypeVar
 
+from wrapt import register_post_import_hook
+
 from effectlog._base.internals.callers import users_line
+from effectlog._base.internals.of_freezegun import patch_freezegun
 from effectlog._base.user_warnings import FirstTime, guard_logger
 from effectlog._base.validation import encoded_within
 from effectlog._core import telemetry
@@ -57,6 +60,8 @@ from effectlog.store.protocol import Concurrent, Store, threaded
 from effectlog.store.rows import RunEnd
 
 T = TypeVar("T")
+register_post_import_hook(patch_freezegun, "freezegun.api")
+
 logger = logging.getLogger("effectlog")
 
 _BACKOFF = (0.02, 1.0)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from effectlog._base.model import RunState
 from effectlog._core.engine.batches import Recipient, deliver
+from effectlog.clock import let_pass
 from effectlog.errors import StoreClosed, StoreError
 from effectlog.store import commands as c
 from effectlog.store.protocol import Store
@@ -27,6 +28,8 @@ _CREDIT = 0.05
 _LONGEST_READ = 0.25 * _SHARE
 """The most seconds that a read counts, since it may wait through an outage. Caps each pause at 0.25 s."""
 _PAUSE_AFTER_FAILURE = 0.25
+_FROZEN_FOR = 1.0
+"""Seconds that a caller waits before a frozen clock starts to run, in case the run waits for a time."""
 OWN_END_WITHIN = 0.05
 """Seconds before the first read of a run that executes here. A short run's commit reports its end sooner."""
 
@@ -272,12 +275,16 @@ class EndWatch:
     async def _keep_reading(self) -> None:
         self._changes.listen(self._others_changed, others=True)
         self._changed = False  # The first read of each run covers all earlier changes.
+        arrived = time.monotonic()
         try:
             while self.waiters:
                 if unread := self.waiters.take_unread(LIMIT):
+                    arrived = time.monotonic()
                     await self._read(unread)
                 elif (pause := self._pause()) is not None:
-                    await woken(self._news, pause or None)
+                    if time.monotonic() - arrived >= _FROZEN_FOR:
+                        let_pass(self._store.clock, _FROZEN_FOR)
+                    await woken(self._news, pause or _FROZEN_FOR)
                 else:
                     await self._reread_some()
         finally:

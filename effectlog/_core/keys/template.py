@@ -28,6 +28,7 @@ from effectlog._base.printable import shown
 from effectlog._base.user_warnings import warn_caller
 from effectlog._base.validation import is_storable
 from effectlog.codec import classes, form_of
+from effectlog.codec.classes import real_class
 from effectlog.codec.orm_rows import deleted_key
 from effectlog.codec.plain_like import LAZY_TEXT
 from effectlog.errors import KeyTemplateError
@@ -36,7 +37,8 @@ MAX_KEY_LENGTH = 512
 """Longest key, in characters."""
 
 _STABLE = frozenset(
-    {str, int, bool, float, bytes, type(None), Decimal, UUID, date, datetime, time, timedelta}
+    {str, int, bool, float, bytes, type(None), Decimal, UUID, time, timedelta}
+    | {real_class(date), real_class(datetime)}
 )
 _REORDERED = (list, tuple, dict)
 """The containers that ``_in_order`` recurses into. Other values are formatted by their own class."""
@@ -94,11 +96,15 @@ class Template:
                 value = deleted_key(owner, field.name.rpartition(".")[2])
             unstable = None if type(value) in _STABLE else _unstable(value, str)
             if not unstable:
+                given = value
                 if type(value) in _REORDERED:
                     value = _in_order(value)
                 if field.conversion:
                     value = _CONVERSIONS[field.conversion](value)
-                return format(value, field.spec)
+                text = format(value, field.spec)
+                if "FakeDate" in text and _has_fake_date(given):  # A ``repr`` names freezegun's class.
+                    return text.replace("FakeDate", "datetime.date")
+                return text
         except Exception as error:
             reason = (
                 f"the field {{{field.name}}} of its {self.noun} can't be rendered: "
@@ -259,7 +265,7 @@ def _getter(step: re.Match[str]) -> Callable[[Any], Any]:
 def is_whole(value: Any) -> bool:
     """Whether the value's fingerprint covers all of its state. A database row's doesn't."""
     cls = type(value)
-    if cls in _STABLE:
+    if real_class(cls) in _STABLE:
         return True
     if form_of(cls) or cls in classes._registered.values():  # noqa: SLF001 - the codec never asks this
         return False
@@ -286,7 +292,7 @@ def _is_stored(field: Field, value: Any) -> bool:
 def _is_plain(value: Any) -> bool:
     if type(value) in _REORDERED:
         return all(map(_is_plain, _parts(value)))
-    return type(value) in _STABLE or isinstance(value, Enum)
+    return real_class(type(value)) in _STABLE or isinstance(value, Enum)
 
 
 def _unstable(value: Any, as_text: Callable[[Any], str], *, in_object: bool = False) -> str | None:  # noqa: PLR0911
@@ -308,6 +314,10 @@ def _unstable(value: Any, as_text: Callable[[Any], str], *, in_object: bool = Fa
     if not isinstance(value, (str, list, tuple, dict)) and _ADDRESS.search(text := as_text(value)):
         return f"{text[:80]!r} has a memory address"
     return None
+
+
+def _has_fake_date(value: Any) -> bool:
+    return real_class(type(value)) is not type(value) or any(map(_has_fake_date, _parts(value)))
 
 
 def _in_order(value: Any) -> Any:
