@@ -6,11 +6,14 @@ Each freeze has its own process, because it affects every thread and loaded modu
 import subprocess
 import sys
 import time
+from types import ModuleType
 
 import pytest
 from support import APPS
+from support.snippets import run_snippet
 
-from effectlog import clock
+from effectlog import EffectLogWarning, clock
+from effectlog._base.internals.of_freezegun import patch_freezegun
 from effectlog.testing import MovableClock
 
 pytestmark = pytest.mark.slow
@@ -46,6 +49,31 @@ def test_freezegun_still_rules_the_programs_clocks_and_rate_limits() -> None:
 
 def test_djangos_run_tasks_sends_mail_and_retries() -> None:
     passes("frozen_time.py", "freezegun", ":memory:", "outbox")
+
+
+AFTER_A_FREEZE = """
+from effectlog import Destination, EffectLog, Rate, durable_task, effect
+from freezegun import freeze_time
+
+@durable_task(key="{number}")
+@effect(key="mail", in_doubt="hold", destination=Destination("mail", on_repeat="ignores", rate=Rate(1, 0.2)))
+def mail(number): ...
+
+with EffectLog(":memory:") as log:
+    with freeze_time("2030-01-31"):
+        mail(1), mail(2), mail(3)
+    mail(4), mail(5)
+"""
+
+
+def test_a_rate_limits_queue_does_not_outlast_the_freeze(tmp_path) -> None:
+    done = run_snippet(AFTER_A_FREEZE, tmp_path)
+    assert done.returncode == 0, done.stderr
+
+
+def test_an_unknown_freezegun_is_told_to_tick() -> None:
+    with pytest.warns(EffectLogWarning, match="tick=True"):
+        patch_freezegun(ModuleType("freezegun.api"))
 
 
 def test_a_coarse_clock_neither_gains_nor_goes_back(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,7 +2,7 @@
 
 freezegun also stops ``time.monotonic``, and shows the real time within five frames of a thread's start. Its
 public ``ignore=`` can't help, because it would show tasks the real time. If the private names change, nothing
-is patched, and waits hang under a freeze.
+is patched, and a warning says what to set.
 """
 
 from __future__ import annotations
@@ -16,12 +16,15 @@ from traceback import walk_stack
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from effectlog._base.user_warnings import warn
+
 _NEEDED = {"_get_fake_monotonic", "_should_use_real_time", "call_stack_inspection_limit", "ignore_lists"}
 
 
 def patch_freezegun(api: Any) -> None:  # noqa: C901 - two functions share its state
     """Patch the module ``freezegun.api``. Code and loops that don't use effectlog see no change."""
     if not vars(api).keys() >= {*_NEEDED, "real_monotonic"}:
+        warn("this version of freezegun stops effectlog's timers, so pass tick=True to freeze_time")
         return
     frozen = api._get_fake_monotonic  # noqa: SLF001
     used_since: WeakKeyDictionary[object, float] = WeakKeyDictionary()
