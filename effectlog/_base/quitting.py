@@ -5,8 +5,8 @@ A worker treats them as any other error. A caller that executes its own run does
 
 from __future__ import annotations
 
-from effectlog._base.error_info import leaves, type_name, with_causes
-from effectlog._base.model import QUIT, ErrorInfo
+from effectlog._base.error_info import is_joined, leaves, type_name, with_causes
+from effectlog._base.internals.of_clients import raised_in
 from effectlog.errors import EffectFailed, RunFailed, RunHeld
 
 CALLED_EXIT = "called sys.exit"
@@ -20,7 +20,7 @@ def quit_in(error: BaseException | None) -> BaseException | None:
     An ``except Exception`` wraps a ``quit`` by accident. Code that wraps a SystemExit has meant to stop it.
     """
     for one in with_causes(error) if error is not None else ():
-        if type_name(type(one)) in _OF_DEBUGGERS:
+        if is_debuggers(one):
             return one
         if isinstance(one.__cause__, SystemExit) and _is_our_wrapper(one):
             return one.__cause__
@@ -28,8 +28,11 @@ def quit_in(error: BaseException | None) -> BaseException | None:
     return next((one for one in exits if not isinstance(one, EffectFailed)), None)  # Unless it is in final=.
 
 
-def was_quit(error: ErrorInfo | None) -> bool:
-    return error is not None and error.type == QUIT
+def is_debuggers(error: BaseException | None) -> bool:
+    """Whether a debugger has just raised this. Since Python 3.14, pdb calls ``sys.exit``."""
+    if isinstance(error, SystemExit):
+        return raised_in(error, "pdb", "do_quit")
+    return error is not None and type_name(type(error)) in _OF_DEBUGGERS and not is_joined(type(error))
 
 
 def _is_our_wrapper(error: BaseException) -> bool:

@@ -11,6 +11,8 @@ from jupyter_client.manager import KernelManager
 from support.snippets import code_blocks
 from support.terminal import Terminal
 
+from effectlog._core.worker import execute_attempt
+
 pytestmark = pytest.mark.slow
 
 PAGE = (Path(__file__).parents[2] / "docs" / "develop.md").read_text(encoding="utf-8")
@@ -31,16 +33,24 @@ def python(tmp_path):
     return run
 
 
-def test_a_script_that_exits_keeps_its_status_each_time(python):
-    for _ in range(2):
-        done = python(*PAY, before_charge="print('begun'); sys.exit(3)")
-        assert (done.returncode, done.stdout, done.stderr) == (3, "begun\n", "")
+def test_a_script_that_exits_keeps_its_status(python):
+    done = python(*PAY, before_charge="print('begun'); sys.exit(3)")
+    assert (done.returncode, done.stdout, done.stderr) == (3, "begun\n", "")
 
 
-def test_pdbs_quit_stops_before_the_charge_and_the_next_call_makes_it(python):
+def test_pdbs_quit_stops_before_the_charge_and_a_retry_makes_it(python, tmp_path):
     done = python(*PAY, before_charge="breakpoint()", typed="quit\ny\n" + "continue\n" * 3)
     assert (done.stdout.count("(Pdb)"), "charging" in done.stdout) == (1, False)
+    Terminal(tmp_path, str(tmp_path / "dev.db"))("retry", "--key", "order:A-1")
     assert python(*PAY).stdout == "charging 1200\n600 cents each\n"
+
+
+def test_a_quit_after_stepping_out_of_the_task_ends_the_script(python):
+    lines = Path(execute_attempt.__file__).read_text().splitlines()
+    line = next(at for at, text in enumerate(lines, 1) if "call_soon_threadsafe(settle, value" in text)
+    typed = f"break {execute_attempt.__file__}:{line}\ncontinue\nquit\ny\n"
+    done = python(*PAY, before_charge="breakpoint()", typed=typed)
+    assert (done.returncode, "call_soon_threadsafe" in done.stdout) == (1, True)
 
 
 def test_a_quit_under_pytest_ends_the_tests(python, tmp_path):

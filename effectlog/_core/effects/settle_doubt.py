@@ -277,6 +277,8 @@ async def _call_look_up(state: CallState, effect: EffectRow) -> Applied | NotApp
     except Exception as error:
         note_slow_down(state, error)
         note_response(state, request, error)
+        if state.attempt.quit_in(error):
+            raise
         state.look_up_error = problem = describe(error)
         logger.warning(
             "effectlog: the look-up for effect %r of run %s failed, so the effect stays in doubt: %s: %s",

@@ -19,7 +19,6 @@ from effectlog._base.model import (
     RunState,
 )
 from effectlog._base.printable import ONLY_REPLAYED, sent_by_retry
-from effectlog._base.quitting import was_quit
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.effects.after_error import without_advice
 from effectlog.store import commands as c
@@ -51,11 +50,9 @@ def report_end(
             exc_info=_raised(error) if command.outcome is AttemptOutcome.ERROR else None,
             extra=attempt.extra,
         )
-    elif moved.state is RunState.FAILED and was_quit(command.error):
-        resumes = attempt.run.idempotency_key and attempt.task.restarts_after(command.error)
-        then = "its next call resumes it" if resumes else _after_failure(attempt, command)
-        line = "effectlog: %s has quit, so the run has failed; %s"
-        logger.warning(line, _named(attempt), then, extra=attempt.extra)
+    elif moved.state is RunState.FAILED and attempt.quit_in(error):
+        line = "effectlog: %s has quit, and the run is a dead letter; %s"
+        logger.error(line, _named(attempt), _after_failure(attempt, command), extra=attempt.extra)
     elif moved.state is RunState.FAILED:
         has_caller = attempt.task.by_caller and not attempt.host.is_worker  # A worker's run may have none.
         logger.log(

@@ -201,3 +201,18 @@ def test_sentry_gets_the_frame_that_raised(call, options, events, tmp_path):
     done = run_snippet(WITH_SENTRY.format(call=call, options=options), tmp_path)
     assert [json.loads(line) for line in done.stdout.splitlines()] == events, done.stderr
     assert done.returncode == call.startswith("pay"), done.stderr
+
+
+class Problems(Exception):
+    def __len__(self):
+        return 0
+
+
+@durable_task(key="order", retry="caller")
+def has_problems():
+    raise Problems
+
+
+def test_a_falsy_error_is_no_success(log):
+    with pytest.raises(Problems):
+        has_problems()

@@ -1,4 +1,4 @@
-"""``sys.exit`` and a debugger's ``quit`` stop the call that executes a task, and the next call resumes it."""
+"""``sys.exit`` and a debugger's ``quit`` stop the call that executes a task, but no worker."""
 
 import asyncio
 import inspect
@@ -6,7 +6,7 @@ from bdb import BdbQuit
 
 import pytest
 
-from effectlog import EffectLog, Retry, RunFailed, durable_task, effect
+from effectlog import Applied, EffectLog, Retry, RunFailed, durable_task, effect
 from effectlog._core.context import attempt_or_none
 
 AT_ONCE = Retry(max_attempts=3, delay=0)
@@ -134,15 +134,18 @@ def each(*tasks):
 
 
 @each(plain, awaited, by_caller, lends, wraps, outer, outer_async, outer_of_a_group, by_once)
-async def test_each_call_stops_at_once_and_the_next_resumes_the_run(log: EffectLog, task, quit_):
-    for _ in range(4):
-        with pytest.raises(quit_) as raised:
-            await call(task)
-        assert (type(raised.value), raised.value.args) == (quit_, (3,))
-        assert {run.state for run in await log.list_runs()} == {"failed"}
+async def test_the_call_stops_at_once_and_a_retry_resumes_the_run(log: EffectLog, task, quit_):
+    with pytest.raises(quit_) as raised:
+        await call(task)
+    assert (type(raised.value), raised.value.args) == (quit_, (3,))
+    assert {run.state for run in await log.list_runs()} == {"failed"}
     quits.clear()
+    if task not in (by_caller, lends):
+        with pytest.raises(RunFailed):  # The task may have refunded its charge before it quit.
+            await call(task)
+        await log.retry_runs(state="failed")
     await call(task)
-    assert steps == ["charge", *["stop"] * 5]
+    assert steps == ["charge", "stop", "stop"]
 
 
 @each(timed_out, lost)
@@ -160,7 +163,7 @@ async def test_a_quit_in_an_effect_leaves_a_doubt_whatever_it_declares(log: Effe
 
 
 async def test_log_run_stops_at_once_with_run_failed(log: EffectLog, quit_):
-    with pytest.raises(RunFailed, match=f"{quit_.__name__}: 3") as failed:
+    with pytest.raises(RunFailed, match=r"exit\(3\)|BdbQuit") as failed:
         await log.run(awaited)
     assert (type(failed.value.__cause__), steps) == (quit_, ["charge", "stop"])
 
@@ -211,3 +214,86 @@ async def test_a_quit_is_undone_and_then_not_resumed(log: EffectLog, quit_):
         with pytest.raises(kind):
             await call(undoes)
     assert steps == ["book", "stop", "refund"]
+
+
+@effect(key="cancel", in_doubt="hold", not_applied=SystemExit)
+def cancel(_):
+    stop()
+
+
+@effect(key="reserve", in_doubt="hold", undo=cancel)
+def reserve():
+    pass
+
+
+@durable_task(key="order", retry=Retry(max_attempts=1), on_failure="undo")
+def in_undo():
+    reserve()
+    raise LookupError
+
+
+async def test_a_quit_in_the_undo_reaches_the_caller(log: EffectLog, quit_):
+    with pytest.raises(quit_):
+        await call(in_undo)
+    assert steps == ["stop"]
+
+
+@effect(key="first", in_doubt="hold", not_applied=ConnectionRefusedError)
+def first_choice():
+    steps.append("first")
+    raise ConnectionRefusedError
+
+
+@durable_task(key="order", retry="caller")
+def fails_over():
+    try:
+        first_choice()
+    except ConnectionRefusedError:
+        charge()
+        stop()
+
+
+@pytest.mark.parametrize("quit_", [BdbQuit], indirect=True)
+async def test_a_debuggers_quit_after_a_fail_over_stays_with_the_fallback(log: EffectLog, quit_):
+    with pytest.raises(quit_):
+        await call(fails_over)
+    quits.clear()
+    await call(fails_over)
+    assert steps == ["first", "charge", "stop", "stop"]
+
+
+def find():
+    stop()
+    return Applied("found")
+
+
+@effect(key="pay", in_doubt=find)
+def times_out():
+    steps.append("request")
+    raise TimeoutError
+
+
+@task
+def looks_up():
+    return times_out()
+
+
+@task
+def exits_in_doubt():
+    try:
+        return times_out()
+    except TimeoutError:
+        raise SystemExit(3) from None
+
+
+async def test_a_quit_in_a_look_up_stops_the_call(log: EffectLog, quit_):
+    with pytest.raises(quit_):
+        await call(looks_up)
+    assert steps == ["request", "stop"]
+
+
+async def test_an_exit_leaves_its_doubt_to_the_next_calls_look_up(log: EffectLog):
+    quits.clear()
+    with pytest.raises(SystemExit):
+        await call(exits_in_doubt)
+    assert await call(exits_in_doubt) == "found"
