@@ -41,7 +41,7 @@ REGISTER = "call effectlog.codec.register(cls, encode=…, decode=…) for its c
 
 def real_class(cls: Any) -> Any:
     """Undo freezegun, which replaces ``date`` and ``datetime`` even in a module that is being imported."""
-    return cls.__base__ if cls.__module__ == "freezegun.api" else cls
+    return real_class(cls.__base__) if cls.__module__ == "freezegun.api" else cls
 
 
 SUBCLASSED = (str, int, float, bytes, list, dict, tuple, set, frozenset)

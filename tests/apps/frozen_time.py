@@ -11,7 +11,7 @@ from datetime import UTC, date, datetime, timedelta
 import freezegun
 import time_machine
 
-from effectlog import Destination, EffectLog, Rate, Retry, blocking, durable_task, effect, fact, signal
+from effectlog import EffectLog, Retry, blocking, current_attempt, durable_task, effect, fact, signal
 
 PAST, FUTURE = datetime(2020, 1, 1, tzinfo=UTC), datetime(2090, 1, 1, tzinfo=UTC)
 TOOLS = {
@@ -62,20 +62,19 @@ def patient():
     return answer.within("deadline", 0.05)
 
 
-@effect(
-    key="sms", in_doubt="hold", destination=Destination("sms", on_repeat="ignores", rate=Rate(1, per=3600))
-)
-def sms():
-    pass
+def an_hour_passes():
+    (clock.shift if tool == "time-machine" else clock.tick)(timedelta(hours=1))
 
 
 @durable_task
-def hourly():
-    sms()
+def slow():
+    an_hour_passes()
+    fact("before", int)
+    return current_attempt().number
 
 
-def an_hour_passes():
-    (clock.shift if tool == "time-machine" else clock.tick)(timedelta(hours=1))
+def keeps_its_lease():
+    assert log.sync.run(slow) == 1
 
 
 def stands_still():
@@ -116,12 +115,6 @@ def delay():
     an_hour_passes()
     with log.sync.worker():
         run.result()
-
-
-def rate():
-    log.sync.run(hourly)
-    an_hour_passes()
-    log.sync.run(hourly)
 
 
 def outbox():

@@ -40,11 +40,11 @@ def test_retries_waits_and_timeouts_end_on_postgres(postgres_database: str) -> N
 
 @pytest.mark.parametrize("tool", ["freezegun", "time-machine"])
 def test_tasks_and_records_have_the_time_that_the_test_sets(tool: str) -> None:
-    passes("frozen_time.py", tool, ":memory:", "stands_still", "delay")
+    passes("frozen_time.py", tool, ":memory:", "stands_still", "delay", "keeps_its_lease")
 
 
-def test_freezegun_still_rules_the_programs_clocks_and_rate_limits() -> None:
-    passes("frozen_time.py", "freezegun", ":memory:", "leaves_the_program_alone", "rate")
+def test_freezegun_still_rules_the_programs_clocks() -> None:
+    passes("frozen_time.py", "freezegun", ":memory:", "leaves_the_program_alone")
 
 
 def test_djangos_run_tasks_sends_mail_and_retries() -> None:

@@ -21,7 +21,7 @@ from effectlog._base.user_warnings import warn
 _NEEDED = {"_get_fake_monotonic", "_should_use_real_time", "call_stack_inspection_limit", "ignore_lists"}
 
 
-def patch_freezegun(api: Any) -> None:  # noqa: C901 - two functions share its state
+def patch_freezegun(api: Any) -> None:
     """Patch the module ``freezegun.api``. Code and loops that don't use effectlog see no change."""
     if not vars(api).keys() >= {*_NEEDED, "real_monotonic"}:
         warn("this version of freezegun stops effectlog's timers, so pass tick=True to freeze_time")
@@ -41,8 +41,6 @@ def patch_freezegun(api: Any) -> None:  # noqa: C901 - two functions share its s
     def monotonic() -> Any:
         reader, real = sys._getframe(2), api.real_monotonic()  # noqa: SLF001
         module = reader.f_globals.get("__name__") or ""
-        if module == "effectlog.clock":  # A test that moves the time expects a rate limit to refill.
-            return frozen() + real
         if module.startswith("effectlog."):
             with suppress(RuntimeError):
                 used_since.setdefault(asyncio.get_running_loop(), real)

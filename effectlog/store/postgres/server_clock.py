@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import socket
-import time
 import uuid
 from functools import cached_property
 
@@ -46,7 +45,7 @@ class ServerClock(SystemClock):
                 "earlier: active runs may be taken over as after a crash. Slew the clock, don't step it",
                 forward,
             )
-        self._ahead = server_now - time.perf_counter()  # ``self.monotonic`` would move with freezegun.
+        self._ahead = server_now - self.monotonic()
 
     def wall(self) -> float:
-        return super().wall() if self._ahead is None else time.perf_counter() + self._ahead
+        return super().wall() if self._ahead is None else self.monotonic() + self._ahead

@@ -121,8 +121,6 @@ def _current(working_set: WorkingSet, limit: c.Limit) -> LimitRow:
     if limit.interval and limit.since >= row.since:
         row.interval, row.burst, row.since = limit.interval, limit.burst, limit.since
     # Cap times that are impossibly far ahead: they were written before the clock was set back.
-    if row.full_at > now + row.burst * row.interval + LONGEST_PAUSE:
-        row.places = [0.0, 0.0, 0.0]
     row.full_at = min(row.full_at, now + row.burst * row.interval)
     # Version 0.1 changes only ``paused_until``: it raises it on request, and resets it after a reboot.
     asked_until = row.paused_until if row.paused_until != row.stopped_until else row.asked_until
