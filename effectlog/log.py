@@ -464,6 +464,7 @@ class EffectLog:
         whole(concurrency, "worker(concurrency", least=1)
         kept = None if retention is None else seconds(retention, "worker(retention", positive=True)
         specs = None if tasks is None else [spec_of(task) for task in tasks]
+        self._before_open()  # The worker keeps the runtime, even if the log opens later.
         worker = Worker(
             self._runtime,
             lambda: _by_name(specs),

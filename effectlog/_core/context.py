@@ -384,8 +384,8 @@ def log_for_once(what: str) -> Any:
         raise ConfigurationError(
             f"{what} outside a task uses the one open log of this process, which has "
             f"{', '.join(sorted(map(repr, logs)))}. To choose the log, write "
-            "log.run(task.with_options(idempotency_key=key), ...). In a test of your application, add the "
-            "pytest fixture effectlog_store, which gives its log and effect_log one temporary store"
+            "log.run(task.with_options(idempotency_key=key), ...). Or close the others. In a test of "
+            "your application, add the pytest fixture effectlog_store, which gives all logs one store"
         )
     if store := os.environ.get("EFFECTLOG_STORE"):
         return environment_log.open_log(store)

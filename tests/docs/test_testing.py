@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import select
@@ -13,8 +14,9 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from support.side_by_side import until
 
-from effectlog import EffectLog, Retry, RunHeld, durable_task, effect, operation_id
+from effectlog import EffectLog, Retry, RunHeld, current_attempt, durable_task, effect, operation_id
 
 DOCS = Path(__file__).parents[2] / "docs"
 pytestmark = pytest.mark.slow
@@ -184,3 +186,43 @@ def test_a_raising_mock_does_what_the_table_says(
     with pytest.raises(raised):
         pay("A-1")
     assert bank.call_count == (1 if by_caller else calls)
+
+
+@durable_task(key="order", retry=Retry(delay=120))
+def fails_once():
+    return 1 / (current_attempt().number - 1)
+
+
+async def test_a_retry_waits_for_the_movable_clock_and_says_so(effect_log, movable_clock, recwarn):
+    call = asyncio.create_task(effect_log.run(fails_once))
+    await until(lambda: any("advances its clock" in str(one.message) for one in recwarn))
+    (record,) = await effect_log.list_runs()
+    assert record.error is not None
+    movable_clock.advance(record.due_at.timestamp() - movable_clock.wall() + 1)
+    assert await call == 1
+
+
+EARLY_WORKER = """
+import asyncio
+from effectlog import EffectLog, durable_task
+
+log = EffectLog("real.db")
+
+@durable_task
+def pay():
+    return 1
+
+async def main():
+    worker = log.worker()
+    async with log, worker:
+        return await (await log.enqueue(pay)).result(timeout=30)
+
+def test_it(effectlog_store):
+    assert asyncio.run(main()) == 1
+"""
+
+
+def test_a_worker_that_is_made_before_its_log_opens_gets_the_tests_store(tmp_path):
+    (tmp_path / "test_app.py").write_text(EARLY_WORKER)
+    done = subprocess.run([sys.executable, "-m", "pytest"], cwd=tmp_path, capture_output=True, check=False)
+    assert (done.returncode, (tmp_path / "real.db").exists()) == (0, False), done.stdout
