@@ -43,8 +43,8 @@ class Key(NamedTuple):
         return RunPurged(
             f"run {run_id} of {task} has ended ({state}) and was purged, so its outcome is gone. Its "
             f"run key {shown(self.text)} is kept, and a repeat executes nothing. Catch RunPurged to "
-            "ignore late repeats, or use a new key for a new operation. While you develop, erase with "
-            "'--keep-keys 0s', which frees a key; this one is free only in an empty store",
+            "ignore late repeats, or use a new key for a new operation. While you develop, use an empty "
+            "store, and erase with '--keep-keys 0s' next time",
             run_id=run_id,
             task=task,
             idempotency_key=self.text,
