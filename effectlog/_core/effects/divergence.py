@@ -19,7 +19,7 @@ from effectlog._core.attempt.writes import post_mark
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.divergence_rule import MOST_NAMED, Place, Step, missed_steps
 from effectlog._core.effects.earlier_steps import EarlierSteps, run_step, way_mark, way_marks
-from effectlog._core.effects.fail_over import latest_refusal
+from effectlog._core.effects.fail_over import check_request, latest_refusal
 from effectlog._core.effects.lost_answers import earlier_error
 from effectlog._core.effects.sync_or_async import Operation, Sleep
 from effectlog._core.effects.tries import conflict
@@ -45,6 +45,7 @@ async def check_effect(call: CallState) -> None:
 
     If a person rejects a resend, the task gets the effect's earlier error, and so goes its earlier way.
     """
+    check_request(call)
     attempt, key, spec, effect = call.attempt, call.call.key, call.spec, call.effect
     tried = None if effect is None else (effect.attempt, effect.started_at)
     harmless = spec.after_doubt or spec.only_asks

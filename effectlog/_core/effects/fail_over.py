@@ -12,6 +12,7 @@ import itertools
 import logging
 import threading
 from collections import defaultdict, deque
+from collections.abc import Container, Iterator
 from dataclasses import dataclass
 from typing import Any, Literal
 from weakref import WeakKeyDictionary, WeakValueDictionary
@@ -69,8 +70,8 @@ def latest_refusal(run: StoredRun, effect: EffectRow) -> bytes | None:
     return next((mark.value for mark in own if _place(mark)[0] == effect.attempt), None)
 
 
-def recorded_refusals(run: StoredRun) -> dict[str, list[MarkRow]]:
-    """Return the marks of the errors that the run's next attempt replays, in order, by effect key."""
+def _unlifted(run: StoredRun) -> Iterator[tuple[EffectRow, list[MarkRow], bool]]:
+    """Yield each effect that has refusals, their marks, and whether 0.2 has sent it in spite of them."""
     found: dict[str, list[MarkRow]] = defaultdict(list)
     last_attempt = {}
     for key, mark in _marks(run):
@@ -79,15 +80,19 @@ def recorded_refusals(run: StoredRun) -> dict[str, list[MarkRow]]:
             found[key].append(mark)
         elif mark.by == "lifted":
             found.pop(key, None)
+    for effect in run.effects:
+        if effect.key in found:
+            yield effect, found[effect.key], effect.attempt > last_attempt[effect.key]
+
+
+def recorded_refusals(run: StoredRun) -> dict[str, list[MarkRow]]:
+    """Return the marks of the errors that the run's next attempt replays, in order, by effect key."""
     # If 0.2 or a person has had the effect applied since, a replay would lead to its replacement as well.
     return {
-        effect.key: found[effect.key]
-        for effect in run.effects
-        if effect.key in found
-        and (
-            effect.state is EffectState.FAILED
-            or (effect.attempt <= last_attempt[effect.key] and (effect.unsettled or not effect.resolved_by))
-        )
+        effect.key: marks
+        for effect, marks, ignored in _unlifted(run)
+        if effect.state is EffectState.FAILED
+        or (not ignored and (effect.unsettled or not effect.resolved_by))
     }
 
 
@@ -100,8 +105,26 @@ _MARGIN, _LONGEST_WAIT = 0.1, 600.0
 
 def load_refusals(attempt: Attempt) -> None:
     """Prepare the attempt to replay what earlier attempts have recorded."""
-    if recorded := recorded_refusals(attempt.run):
-        attempt.errors.refusals = Refusals(attempt, recorded)
+    if refused := {effect.key for effect, _, _ in _unlifted(attempt.run)}:
+        recorded = recorded_refusals(attempt.run)
+        attempt.errors.refusals = Refusals(attempt, recorded, overruled=refused - recorded.keys())
+
+
+def check_request(call: CallState) -> None:
+    """Stop the request of a refused effect that seemed applied, or was in doubt, when the attempt began.
+
+    The attempt hasn't replayed the refusal, because the replacement could then pay as well. But the
+    replacement may have paid already, so the attempt must not send the effect either.
+    """
+    attempt, key = call.attempt, call.call.key
+    if attempt.errors.refusals is None or key not in attempt.errors.refusals.overruled:
+        return
+    if attempt.journal[key].unsettled:
+        call.hold(
+            "an older effectlog sent it after the task had gone on without it, so a resend may pay twice"
+        )
+    attempt.release_when_quiet()  # It has just proved not applied, so the next attempt replays the refusal.
+    raise attempt.signal()
 
 
 def is_replayed_next(attempt: Attempt, key: str) -> bool:
@@ -148,12 +171,16 @@ class _Raised:
 class Refusals:
     """One attempt's failures and steps. An attempt has it only after an error or with a recorded refusal."""
 
-    def __init__(self, attempt: Attempt, recorded: dict[str, list[MarkRow]]) -> None:
+    def __init__(
+        self, attempt: Attempt, recorded: dict[str, list[MarkRow]], overruled: Container[str] = ()
+    ) -> None:
         self._attempt = attempt
         self._lock, self._numbers = threading.RLock(), itertools.count(1)
         self.to_replay = {key: deque(marks) for key, marks in recorded.items()}
         self._recorded = recorded
         """The effects whose refusals the next attempt would replay, with earlier attempts' marks."""
+        self.overruled = overruled
+        """The effects whose refusals aren't replayed, because 0.2 or a person may have had them applied."""
         self._reached: set[str | None] = set()
         """The descriptions of this attempt's steps."""
         self._waited: set[str] = set()

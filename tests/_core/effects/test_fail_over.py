@@ -21,8 +21,10 @@ from support.providers import Providers, alert, current, fail_over, providers, s
 
 from effectlog import (
     Applied,
+    Destination,
     EffectLog,
     EffectLogWarning,
+    NotApplied,
     Retry,
     RunFailed,
     blocking,
@@ -756,6 +758,31 @@ async def test_an_effect_that_an_earlier_build_has_applied_since_is_not_replaced
 
     providers.down("a", "b")
     assert (await log.run(task(pay)), providers.applied) == ("a", ["a"])
+
+
+@pytest.mark.parametrize(("found", "paid"), [(NotApplied(), "b"), (Applied("a"), "a")])
+async def test_a_look_up_decides_the_way_after_an_earlier_build_has_left_a_doubt(
+    log: EffectLog, providers: Providers, found: Applied | NotApplied, paid: str
+) -> None:
+    contract = Destination("fail-over/a", retention=3600, settle=0)
+
+    @effect(key="a", not_applied=ConnectionRefusedError, in_doubt=lambda: found, destination=contract)
+    def ask_a() -> str:
+        return providers.request("a")
+
+    def pay() -> str:
+        if current_attempt().number == 2:
+            attempt_or_none().errors.refusals = None  # As in 0.2.
+        with suppress(ConnectionRefusedError):
+            return ask_a()
+        with suppress(ConnectionRefusedError):
+            return send("b")
+        providers.interrupt("both down")
+        return send("b")
+
+    providers.errors.update(a=[ConnectionRefusedError(), TimeoutError()], b=[ConnectionRefusedError()])
+    assert (await log.run(task(pay)), providers.requests["a"]) == (paid, 2)
+    assert providers.applied == (["b"] if paid == "b" else [])
 
 
 # --- A refusal of an effect in doubt ------------------------------------------------------------------------

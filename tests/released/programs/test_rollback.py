@@ -16,7 +16,7 @@ import pytest
 from support.released_builds import FIFTH, FOURTH, ROOT, SECOND, environment_of
 from support.released_stores import FOLDER, differences, expected
 
-from effectlog import EffectLog
+from effectlog import Applied, EffectLog, NotApplied
 
 READ = """
 import json, sys
@@ -120,11 +120,13 @@ async def test_the_earlier_build_holds_it_and_takes_the_right_answer(tmp_path: P
 
 FAIL_OVER = """
 import os, sys
-from effectlog import EffectLog, durable_task, effect, fact, operation_id
+from effectlog import EffectLog, RunHeld, current_attempt, durable_task, effect, fact, operation_id
 
 @effect(key="charge:{provider}", not_applied=ConnectionRefusedError)
 def charge(provider: str) -> str:
     operation_id()
+    if f"die-at-{provider}" in sys.argv:
+        os.kill(os.getpid(), 9)
     if f"{provider}-down" in sys.argv:
         raise ConnectionRefusedError
     print(provider, flush=True)
@@ -136,13 +138,37 @@ def order() -> None:
         charge("a")
     except ConnectionRefusedError:
         charge("b")
-    fact("paid", bool)
+    # 0.2 doesn't wait for the record of a refusal. A new fact is committed after it, and is waited for.
+    fact(f"paid:{current_attempt().number}", bool)
     if "die" in sys.argv:
         os.kill(os.getpid(), 9)
 
 with EffectLog("shop.db"):
-    order()
+    try:
+        order()
+    except RunHeld:
+        print("held")
 """
+
+
+def start_shop(folder: Path, *starts: str) -> list[str]:
+    """Run FAIL_OVER once for each build with its arguments. Return what they print."""
+    (folder / "shop.py").write_text(FAIL_OVER)
+    printed = ""
+    for start in starts:
+        build, *words = start.split()
+        env = environment_of(FOURTH) if build == "0.2" else dict(os.environ)
+        done = subprocess.run(
+            [sys.executable, "shop.py", *words],
+            cwd=folder,
+            env=env,
+            check=False,
+            capture_output=True,
+            text=True,
+        )
+        assert done.returncode == (-9 if "die" in start else 0), done.stderr
+        printed += done.stdout
+    return printed.split()
 
 
 @pytest.mark.slow
@@ -157,21 +183,19 @@ with EffectLog("shop.db"):
 def test_the_earlier_build_ignores_a_recorded_refusal(
     tmp_path: Path, starts: list[str], paid: list[str]
 ) -> None:
-    (tmp_path / "shop.py").write_text(FAIL_OVER)
-    printed = ""
-    for build, *words in map(str.split, starts):
-        env = environment_of(FOURTH) if build == "0.2" else dict(os.environ)
-        done = subprocess.run(
-            [sys.executable, "shop.py", *words],
-            cwd=tmp_path,
-            env=env,
-            check=False,
-            capture_output=True,
-            text=True,
-        )
-        assert done.returncode == (-9 if "die" in words else 0), done.stderr
-        printed += done.stdout
-    assert printed.split() == paid
+    assert start_shop(tmp_path, *starts) == paid
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("answer", [NotApplied(), Applied("a")], ids=["not applied", "applied"])
+def test_a_replaced_effect_that_the_earlier_build_left_in_doubt_is_not_resent(
+    tmp_path: Path, answer: Applied | NotApplied
+) -> None:
+    assert start_shop(tmp_path, "today a-down die", "0.2 die-at-a", "today") == ["b", "held"]
+    with EffectLog(tmp_path / "shop.db") as log:
+        (held,) = log.sync.list_runs()
+        log.sync.resolve(held.id, "charge:a", answer, by="ann")
+    assert start_shop(tmp_path, "today") == []
 
 
 # Danger: 0.3 stumbles over a question about another way, or sends the request without its answer.

@@ -4,6 +4,7 @@ never goes on, and the right answer is refused: what is left is a new run, which
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ from effectlog import (
     effect,
 )
 from effectlog._base.model import UNFIT_ANSWER, EffectState, RunState
+from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.registry import _tasks
 from effectlog._core.worker import outcome
 from effectlog.store import commands as c
@@ -278,3 +280,44 @@ async def test_a_time_limit_around_it_leads_to_no_other_payment(
         await _answer_without_the_code(log, run, "charge", 4711)
         assert "effect 'charge': " in await _held(run)
     assert sent == ["charge"]
+
+
+async def test_a_fail_over_keeps_its_way_if_the_answer_is_corrected_beside_a_sibling(log: EffectLog) -> None:
+    errors = [ConnectionRefusedError(), TimeoutError()]
+
+    @effect(key="a", not_applied=ConnectionRefusedError, in_doubt="hold")
+    async def ask_a() -> str:
+        if errors:
+            raise errors.pop(0)
+        sent.append("a")
+        return "paid"
+
+    async def fail_over() -> str:
+        with suppress(ConnectionRefusedError):
+            return await ask_a()
+        await after()
+        with suppress(TimeoutError):  # Raising it would lift the refusal.
+            return f"{await ask_a()} at the second call"
+        return await ask_a()  # Holds the run.
+
+    @effect(key="sibling", after_doubt=True)
+    async def sibling() -> None:
+        """Keep the attempt going until it has acted on the corrected answer."""
+        while "a" not in sent and attempt_or_none().stop is None:
+            await asyncio.sleep(0.01)
+
+    @durable_task(name="corrected-beside-a-sibling", retry=Retry(max_attempts=1))
+    async def pay() -> str:
+        siblings = [sibling()] if answered else []
+        return (await asyncio.gather(fail_over(), *siblings))[0]
+
+    answered = False
+    async with log.worker(tasks=[pay]):
+        run = await log.enqueue(pay)
+        await _held(run)
+        answered = True
+        await _answer_without_the_code(log, run, "a", 4711)
+        while not any(one.key == "a" and one.in_doubt for one in (await run.record()).effects):
+            await asyncio.sleep(0.01)
+        await log.resolve(run.id, "a", NotApplied(), by="ann")
+        assert await run.result(20) == "paid at the second call"
