@@ -11,7 +11,7 @@ from importlib import import_module
 from typing import Any
 
 from benchmarks.peers.peer import Peer
-from benchmarks.peers.plain_calls import PLAIN_EFFECTS, plain_rows
+from benchmarks.peers.plain_calls import plain_rows
 from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.timing import (
     CALLERS,
@@ -84,9 +84,9 @@ def _latency(store: str, samples: int) -> Rate:
 
 
 @contextlib.contextmanager
-def _plain(store: str) -> Iterator[Callable[[str], int]]:
+def _plain(store: str, effects: int) -> Iterator[Callable[[str], int]]:
     with_id = import_module("dbos").SetWorkflowID
-    with _launched(store, lambda: range(PLAIN_EFFECTS), plain=True) as flow:
+    with _launched(store, lambda: range(effects), plain=True) as flow:
 
         def call(key: str) -> int:
             with with_id(key):
@@ -100,6 +100,7 @@ PEER = Peer(
     stores=("sqlite", "postgres"),
     rows={
         "side_by_side": _side_by_side,
+        "side_by_side_def": _side_by_side,
         "one_by_one": partial(_side_by_side, callers=CALLERS),
         "sequence": _in_sequence,
         "latency": _latency,

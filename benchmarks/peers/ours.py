@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterator
 from functools import cache, partial
 
 from benchmarks.peers.peer import Measure, Peer
-from benchmarks.peers.plain_calls import PLAIN_EFFECTS, plain_rows
+from benchmarks.peers.plain_calls import plain_rows
 from benchmarks.throughput import embedded, floor, results
 from benchmarks.throughput.figures import Rate
-from benchmarks.throughput.work import trivial_sync
-from effectlog import EffectLog, durable_task
+from benchmarks.throughput.work import few_sync, trivial_sync
+from effectlog import EffectLog, durable_task, effect
 
 
 async def _replay(store: str, effects: int) -> Rate:
@@ -19,20 +19,24 @@ async def _replay(store: str, effects: int) -> Rate:
 
 
 @cache
-def _plain_task() -> Callable[[str], int]:
+def _plain_task(effects: int) -> Callable[[str], int]:
     """Declared late, so that a checkout without ``key=`` can run the other rows."""
 
-    @durable_task(name="plain", key="{key}")
-    def plain(key: str) -> int:  # noqa: ARG001
-        return len([trivial_sync(number) for number in range(PLAIN_EFFECTS)])
+    def sender(key: str) -> int:  # noqa: ARG001
+        return 1
 
-    return plain
+    def plain(key: str) -> int:  # noqa: ARG001
+        return len([trivial_sync(number) for number in range(effects)])
+
+    if effects == 1:
+        return durable_task(name="sender", key="{key}")(effect(key="send")(sender))
+    return durable_task(name="plain", key="{key}")(plain)
 
 
 @contextlib.contextmanager
-def _plain(store: str) -> Iterator[Callable[[str], int]]:
+def _plain(store: str, effects: int) -> Iterator[Callable[[str], int]]:
     with EffectLog(store):
-        yield _plain_task()
+        yield _plain_task(effects)
 
 
 LIMITS: dict[str, Measure] = {
@@ -45,6 +49,7 @@ PEER = Peer(
     stores=("sqlite", "postgres"),
     rows={
         "side_by_side": embedded.side_by_side,
+        "side_by_side_def": partial(embedded.side_by_side, task=few_sync),
         "one_by_one": embedded.one_by_one,
         "sequence": embedded.in_sequence,
         "latency": results.latency,

@@ -12,8 +12,8 @@ from benchmarks.peers.peer import Measure
 from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.timing import WARM_UP, Stopwatch, middle
 
-Opened = Callable[[str], AbstractContextManager[Callable[[str], object]]]
-"""Opens a store, and yields a function that takes a key, makes the effects and returns their number."""
+Opened = Callable[[str, int], AbstractContextManager[Callable[[str], object]]]
+"""Opens a store, and yields a function that takes a key, makes so many effects and returns their number."""
 
 PLAIN_EFFECTS = 2
 
@@ -21,23 +21,23 @@ PLAIN_EFFECTS = 2
 def plain_rows(opened: Opened, *, uses_store: bool = True) -> dict[str, Measure]:
     """The rows of a system whose caller waits for the result of a call with a key."""
     return {
-        name: partial(_measure, opened, repeat=name == "plain_repeat", uses_store=uses_store)
-        for name in ("plain_new", "plain_repeat")
+        name: partial(_measure, opened, effects, repeat=name == "plain_repeat", uses_store=uses_store)
+        for name, effects in (("sender", 1), ("plain_new", PLAIN_EFFECTS), ("plain_repeat", PLAIN_EFFECTS))
     }
 
 
-def _measure(opened: Opened, store: str, calls: int, *, repeat: bool, uses_store: bool) -> Rate:
-    with opened(store) as call:
+def _measure(opened: Opened, effects: int, store: str, calls: int, *, repeat: bool, uses_store: bool) -> Rate:
+    with opened(store, effects) as call:
         keys, taken = _prepared(call, "timed", calls, repeat=repeat), []
         before = _switches()
         for key in keys:
             watch = Stopwatch()
             result = call(key)
             taken.append(watch.rate(1))
-            assert result == PLAIN_EFFECTS
+            assert result == effects
         rate = replace(middle(taken), switches=(_switches() - before) / calls)
     if uses_store and urlsplit(store).port:
-        return replace(rate, trips=_trips(opened, store, min(calls, 50), repeat=repeat))
+        return replace(rate, trips=_trips(opened, effects, store, min(calls, 50), repeat=repeat))
     return rate
 
 
@@ -56,14 +56,14 @@ def _switches() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw
 
 
-def _trips(opened: Opened, url: str, calls: int, *, repeat: bool) -> float:
+def _trips(opened: Opened, effects: int, url: str, calls: int, *, repeat: bool) -> float:
     """Count a call's round trips in a pass of their own, because the proxy slows them down."""
     from benchmarks.fleet.rig import Wire  # noqa: PLC0415 - needs the extras for PostgreSQL
 
     parts = urlsplit(url)
     with Wire(parts.port, parts.hostname) as wire:
         account = "".join(parts.netloc.rpartition("@")[:2])
-        with opened(parts._replace(netloc=f"{account}127.0.0.1:{wire.port}").geturl()) as call:
+        with opened(parts._replace(netloc=f"{account}127.0.0.1:{wire.port}").geturl(), effects) as call:
             keys = _prepared(call, "counted", calls, repeat=repeat)
             wire.events.clear()
             for key in keys:

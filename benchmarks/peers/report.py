@@ -18,14 +18,14 @@ from benchmarks.throughput.timing import EFFECTS
 
 STORES = {"sqlite": "SQLite", "postgres": "PostgreSQL"}
 _DRAWN = (ROWS["side_by_side"], ROWS["sequence"])
-_PLAIN = (ROWS["plain_new"], ROWS["plain_repeat"])
+_PLAIN = (ROWS["sender"], ROWS["plain_new"], ROWS["plain_repeat"])
 _LEGEND = f"""\
 Figures are medians of the rounds, with their ranges. Shares and ratios compare speeds within each round, so
 more is better for effectlog in every row. Many runs are timed from the first enqueue until every result is
 fetched, a sequence inside its task, and a replay from an attempt's failure until the next attempt has caught
 up. A latency is that of a run of {EFFECTS} effects with an idle worker. CPU time excludes servers.
-A plain call is that of a function with a key and {PLAIN_EFFECTS} effects. Its thread switches include each wait for
-the disk or the server.
+A plain call is that of a function with a key and {PLAIN_EFFECTS} effects. A sender has both decorators on one function,
+or for a peer one step. Thread switches include each wait for the disk or the server.
 
 The limit is a bare loop on one blocking connection. It commits two records an effect in groups of {GROUP}; in
 sequence, each by itself; for a latency, {BESIDE_EFFECTS + 2 * EFFECTS} single records (enqueue, claim, effects, end).
@@ -48,6 +48,9 @@ class Report:
             singly, at_once = (self._of(store, ROWS[row], OURS) for row in ("one_by_one", "side_by_side"))
             if share := _ratio(singly, at_once, ".0%"):
                 yield f"Enqueued one by one, effectlog keeps {share} of its speed.\n"
+            for system in (BEFORE, OURS):
+                if times := self.cost_of_def(store, system):
+                    yield f"In {system}, a `def` effect takes {times} times the CPU time of an async one.\n"
         for store in self.stores:
             names = {BEFORE: BEFORE} | {peer.name: f"{peer.name} {version(peer.name)}" for peer in self.peers}
             yield from _table([self._every_row(store, system, name) for system, name in names.items()])
@@ -78,6 +81,14 @@ class Report:
             "times as fast as that peer": _ratio(ours, best, ".2f"),
         }
 
+    def cost_of_def(self, store: str, system: str) -> str:
+        """The CPU time of a ``def`` effect side by side, as a multiple of an async one's in the same round."""
+        pairs = zip(
+            *(self._of(store, ROWS[row], system) for row in ("side_by_side_def", "side_by_side")),
+            strict=False,
+        )
+        return _spread([threaded.cpu_us / awaited.cpu_us for threaded, awaited in pairs], ".2f")
+
     def drawn(self) -> str:
         """The speeds side by side and in sequence, as a chart."""
         rows = [row for row in _DRAWN if row in self.rows]
@@ -102,7 +113,7 @@ class Report:
             f"{row.name.replace('_', ' ')}, {row.unit}": _figure(row, self._of(store, row, system))
             for row in self.rows
         }
-        for row in _DRAWN:
+        for row in (*_DRAWN, ROWS["side_by_side_def"]):
             cpu = [rate.cpu_us for rate in self._of(store, row, system)]
             cells[f"CPU µs an effect, {row.name.replace('_', ' ')}"] = f"{median(cpu):,.0f}" if cpu else ""
         return {STORES[store]: name, **cells}

@@ -15,7 +15,7 @@ from typing import Any
 
 from benchmarks.peers import restate_server
 from benchmarks.peers.peer import POLL, Peer
-from benchmarks.peers.plain_calls import PLAIN_EFFECTS, plain_rows
+from benchmarks.peers.plain_calls import plain_rows
 from benchmarks.peers.restate_server import HOST
 from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.timing import AT_A_TIME, CALLERS, EFFECTS, LongRun, Stopwatch, by_callers, p50
@@ -155,11 +155,11 @@ async def _latency(_store: str, samples: int) -> Rate:
 
 
 @contextlib.contextmanager
-def _plain(_store: str) -> Iterator[Callable[[str], Any]]:
+def _plain(_store: str, effects: int) -> Iterator[Callable[[str], Any]]:
     with asyncio.Runner(loop_factory=import_module("uvloop").new_event_loop) as runner:
         wait, stack = runner.get_loop().run_until_complete, contextlib.AsyncExitStack()
         try:
-            client = wait(stack.enter_async_context(_deployed(lambda: range(PLAIN_EFFECTS))))
+            client = wait(stack.enter_async_context(_deployed(lambda: range(effects))))
             yield lambda key: wait(client.run_once(key))
         finally:
             wait(stack.aclose())

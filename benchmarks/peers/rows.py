@@ -40,10 +40,14 @@ _ROWS = (
         "effects/s",
         "side_by_side",
     ),
+    Row(
+        "side_by_side_def", "{:,} runs side by side, declared with `def`", "runs", "effects/s", "side_by_side"
+    ),
     Row("sequence", "{:,} effects in sequence", "effects", "effects/s", "sequence"),
     Row("latency", "enqueue → result in one process, p50", "samples", "ms", "latency"),
     Row("latency_across", "enqueue → result across processes, p50", "samples", "ms", "latency"),
     Row("replay", "replay of {:,} effects", "effects", "ms", None),
+    Row("sender", "call of a sender with a new key, p50", "calls", "ms", None),
     Row("plain_new", "plain call with a new key, p50", "calls", "ms", None),
     Row("plain_repeat", "plain call with the key of an ended run, p50", "calls", "ms", None),
 )
