@@ -82,7 +82,7 @@ class Report:
         }
 
     def cost_of_def(self, store: str, system: str) -> str:
-        """The CPU time of a ``def`` effect side by side, as a multiple of an async one's in the same round."""
+        """A ``def`` effect's CPU time side by side, as a multiple of an async one's, round by round."""
         pairs = zip(
             *(self._of(store, ROWS[row], system) for row in ("side_by_side_def", "side_by_side")),
             strict=False,

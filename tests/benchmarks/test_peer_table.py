@@ -48,16 +48,22 @@ def test_speeds_are_compared_within_rounds_and_with_the_best_journal(row: str, b
     assert cells["times as fast as that peer"] == "2.00 (1.00 to 3.00)"
 
 
+def test_the_cpu_times_of_def_and_async_are_compared_within_rounds() -> None:
+    cpu = {"side_by_side": [1, 4], "side_by_side_def": [3, 8]}
+    rates = {("sqlite", row, OURS): [Rate(1, 1, each) for each in taken] for row, taken in cpu.items()}
+    tables = "".join(Report(["sqlite"], list(ROWS.values()), [ours.PEER], SIZES, rates).tables())
+    assert "a `def` effect takes 2.50 (2.00 to 3.00) times" in tables
+
+
 def test_a_chart_with_gaps_names_who_got_fewer_runs() -> None:
     assert "slow got 1/4 of the runs" in report("sequence").drawn()
 
 
 def test_a_round_measures_a_shared_limit_once_and_shortens_only_runs() -> None:
-    turns = one_round(["sqlite"], list(ROWS.values())[:3], [SLOW], SIZES, before=False)
+    turns = one_round(["sqlite"], list(ROWS.values())[:4], [SLOW], SIZES, before=False)
     assert [(turn.system, turn.size) for turn in turns] == [
         (LIMIT, 2000),
-        ("slow", 500),
-        ("slow", 500),
+        *[("slow", 500)] * 3,
         (LIMIT, 1000),
         ("slow", 1000),
     ]
@@ -71,7 +77,7 @@ def test_the_limit_commits_two_records_an_effect_in_hundreds(tmp_path: Path) -> 
     assert states == [("completed", 1000)]
 
 
-@pytest.mark.parametrize(("row", "trips"), [("plain_new", 7), ("plain_repeat", 3)])
+@pytest.mark.parametrize(("row", "trips"), [("sender", 4), ("plain_new", 7), ("plain_repeat", 3)])
 def test_a_plain_calls_round_trips_are_counted(postgres_database: str, row: str, trips: int) -> None:
     rate = ours.PEER.rows[row](postgres_database, 20)
     assert trips <= rate.trips < 2 * trips  # Heartbeats and notifications add some.
