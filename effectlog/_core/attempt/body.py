@@ -127,7 +127,7 @@ async def contained(function: Callable[[], Awaitable[Any]], what: str) -> Any:
         raise RuntimeError(f"the {what} {CALLED_EXIT}({error.code!r})") from error
 
 
-def retrieve_exception(task: asyncio.Task[Any]) -> None:
+def retrieve_exception(task: asyncio.Future[Any]) -> None:
     """Retrieve a task's exception, so that asyncio doesn't log it as never retrieved."""
     if not task.cancelled():
         task.exception()

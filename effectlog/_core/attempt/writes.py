@@ -15,7 +15,7 @@ from effectlog._base.model import EffectState, MarkKind
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.stop import Cancelled, Lost
-from effectlog._core.engine.batches import Resolve
+from effectlog._core.engine.batches import Resolve, Submission
 from effectlog.errors import EffectLogControl
 from effectlog.store import commands as c
 from effectlog.store.rows import EffectRow
@@ -24,7 +24,9 @@ from effectlog.store.rules.late_outcomes import late_outcome_of
 logger = logging.getLogger("effectlog")
 
 
-def record_outcome(attempt: Attempt, command: c.FinishEffect, receipt: Receipt | None = None) -> None:
+def record_outcome(
+    attempt: Attempt, command: c.FinishEffect, receipt: Receipt | None = None, end: Submission | None = None
+) -> None:
     """Submit an outcome to the engine. A caller with a ``receipt`` waits for the row, or foresees it."""
     journal, call = attempt.journal, attempt.calls.in_flight[command.key]
     if receipt is None:
@@ -36,7 +38,7 @@ def record_outcome(attempt: Attempt, command: c.FinishEffect, receipt: Receipt |
     if receipt is None and (effect := journal[command.key]).state is EffectState.COMPLETED:
         # This failure lets an earlier attempt's late result complete the effect. A replay waits for that.
         receipt = journal.unconfirmed = Receipt(f"effect {effect.name}", None)
-    post_outcome(attempt, command, partial(_recorded, attempt, receipt))
+    post_outcome(attempt, command, partial(_recorded, attempt, receipt), end)
     attempt.observer.outcome(command)
 
 
@@ -47,10 +49,14 @@ def note_committed(attempt: Attempt, command: c.FinishEffect, effect: EffectRow)
     attempt.observer.outcome(command)
 
 
-def post_outcome(attempt: Attempt, command: c.FinishEffect, resolve: Resolve) -> None:
+def post_outcome(
+    attempt: Attempt, command: c.FinishEffect, resolve: Resolve, end: Submission | None = None
+) -> None:
     """Submit an outcome. Retry for at least one lease period, because even a late outcome is evidence."""
     until = max(attempt.lease.until, time.monotonic() + attempt.runtime.lease)
-    attempt.engine.post(command, until=until, resolve=resolve, chain=attempt.chain)
+    attempt.engine.post(command, until=until, resolve=resolve, chain=attempt.chain, then=end)
+    if end is not None:
+        attempt.early_end = end
 
 
 def _recorded(

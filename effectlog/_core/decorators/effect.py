@@ -352,6 +352,11 @@ def is_effect(function: object) -> bool:
     return isinstance(getattr(function, "_self_parent", None) or function, _Effect)
 
 
+def is_bare_effect(function: object, spec: EffectSpec) -> bool:
+    """Whether the function is this effect, with no decorator above it. A proxy would pass ``isinstance``."""
+    return type(function) is _Effect and function._self_caller.spec is spec  # noqa: SLF001 - wrapt's prefix
+
+
 def _undo_effect(what: str, undo: object) -> _Caller:
     """Return the declaration of the effect that ``undo=`` names."""
     found = plain(getattr(undo, "_self_parent", None) or undo)  # Access through a class binds the wrapper.

@@ -28,6 +28,7 @@ from effectlog._core.effects.codec_outage import UNAVAILABLE, patiently
 from effectlog._core.effects.doubt_policy import contract_of
 from effectlog._core.effects.error_fields import CAUSE, read_fields
 from effectlog._core.effects.loaded_rows import loaded
+from effectlog._core.effects.sender import end_early
 from effectlog.codec import for_first_caller, misfit
 from effectlog.errors import ConfigurationError, EffectFailed, EffectHeld, EffectLogError, WithoutCodec
 from effectlog.store import commands as c
@@ -166,7 +167,7 @@ class CallState:
 
     def _record_for_good(self, command: c.FinishEffect) -> None:
         receipt = Receipt(f"effect {self.spec.name}", self.call.function)
-        record_outcome(self.attempt, command, receipt)
+        record_outcome(self.attempt, command, receipt, end_early(self.attempt, self.spec, command.result))
         self.submitted = command, receipt
 
     async def complete(self, value: Any) -> Any:

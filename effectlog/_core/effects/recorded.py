@@ -54,6 +54,8 @@ class Recorded(Operation[bool]):
     def is_pending(self) -> bool:
         """Whether the caller must keep waiting. Raises a control signal if it must not get the result."""
         attempt, receipt = self.attempt, self.receipt
+        if receipt.over and attempt.has_ended_early:
+            return False
         if attempt.lost or time.monotonic() >= attempt.lease.until:
             raise attempt.lose()
         if not receipt.over:

@@ -329,12 +329,19 @@ class Engine:
             raise error
         return outcomes
 
-    def post(self, *commands: Command, until: float, resolve: Resolve, chain: Chain | None = None) -> None:
-        """Submit an outcome without waiting.
+    def post(
+        self,
+        *commands: Command,
+        until: float,
+        resolve: Resolve,
+        chain: Chain | None = None,
+        then: Submission | None = None,
+    ) -> None:
+        """Submit an outcome without waiting. Queue ``then`` right behind it, normally in the same batch.
 
         ``resolve`` is called on the engine's or the store's thread with the outcomes or the error.
         """
-        self._push(Submission(commands, chain, resolve=resolve, until=until, insist=True, posted=True))
+        self._push(Submission(commands, chain, resolve=resolve, until=until, insist=True, posted=True), then)
 
     async def renew(self, command: Renew, *, until: float) -> Outcome:
         """Renew leases, bypassing the queue if the store allows it. Must run on the engine's loop."""
@@ -402,11 +409,11 @@ class Engine:
         """Like ``call``, but awaitable from any event loop."""
         return await asyncio.wrap_future(self.call(coroutine))
 
-    def _push(self, entry: Submission) -> None:
+    def _push(self, entry: Submission, then: Submission | None = None) -> None:
         self._check_process()
         with self._queue.lock:
             loop = self._running_loop()
-            self._queue.waiting.append(entry)
+            self._queue.waiting.extend((entry,) if then is None else (entry, then))
             if not self._watched:
                 self._watched = True
                 loop.call_soon_threadsafe(self._watch_store)

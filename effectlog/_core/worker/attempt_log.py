@@ -100,7 +100,7 @@ def report_late_error(attempt: Attempt, error: BaseException | None) -> None:
             info = describe(leaf)
             logger.warning(
                 "effectlog: %s had already ended when its body raised an error, which uses up no try; check "
-                "whether the next attempt would raise it too. The error: %s: %s",
+                "whether another attempt would raise it too. The error: %s: %s",
                 _named(attempt),
                 info.type,
                 info.message,
