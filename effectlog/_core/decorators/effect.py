@@ -353,8 +353,8 @@ def is_effect(function: object) -> bool:
 
 
 def is_bare_effect(function: object, spec: EffectSpec) -> bool:
-    """Whether the function is this effect, with no decorator above it. A proxy would pass ``isinstance``."""
-    return type(function) is _Effect and function._self_caller.spec is spec  # noqa: SLF001 - wrapt's prefix
+    """Whether the function is this effect, with no decorator above it."""
+    return isinstance(function, _Effect) and function._self_caller.spec is spec  # noqa: SLF001 - wrapt's prefix
 
 
 def _undo_effect(what: str, undo: object) -> _Caller:

@@ -22,7 +22,7 @@ from effectlog.store import commands as c
 
 def end_early(attempt: Attempt, spec: EffectSpec, result: bytes | None) -> Submission | None:
     """If the effect's stored result is the run's, stop the attempt and return the end to submit with it."""
-    if result is None or not _decides_run(attempt, spec):
+    if result is None or not _may_end_early(attempt, spec):
         return None
     attempt.end(Over())  # Otherwise a heartbeat reports the ended run as lost.
     if not attempt.body_is_over:  # Another stop came first.
@@ -34,8 +34,8 @@ def end_early(attempt: Attempt, spec: EffectSpec, result: bytes | None) -> Submi
     return Submission((end,), attempt.chain, until, insist=True, future=future)
 
 
-def _decides_run(attempt: Attempt, spec: EffectSpec) -> bool:
-    """Whether no code can change the result, and the run has no history, approval, limit or pause."""
+def _may_end_early(attempt: Attempt, spec: EffectSpec) -> bool:
+    """Whether nothing needs the body's return, and the run has no history, approval, limit or pause."""
     return (
         is_bare_effect(attempt.task.function, spec)
         and attempt.runtime.around is None  # Its exit may fail the attempt.

@@ -212,7 +212,7 @@ async def test_a_lease_that_expires_after_the_end_loses_nothing(failing, caplog)
     def block(attempt):
         blocked.set()
         attempt.engine.commit_sync(NoteTrace(attempt.fence, ""))  # It follows the end.
-        attempt.lease.until = 0
+        attempt.lease.owner._end_expired(attempt.lease.until)
 
     @durable_task(key="{to}")
     @effect(key="send")
