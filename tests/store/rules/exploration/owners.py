@@ -229,8 +229,9 @@ class FakeEngine:
         self.posted: list[Any] = []
         self.resolves: list[Any] = []
 
-    def post(self, *commands: Any, until: float, resolve: Any, chain: Any = None) -> None:
+    def post(self, *commands: Any, until: float, resolve: Any, chain: Any = None, then: Any = None) -> None:
         del until, chain
+        assert then is None, "no explored task is a sender"
         self.posted += commands
         self.resolves += [resolve] * len(commands)
 
