@@ -13,6 +13,7 @@ from typing import Any, TypeVar, cast
 from effectlog._base.caused_by import by_class
 from effectlog._base.internals.callers import user_frame_indexes, without_our_frames
 from effectlog._base.model import ErrorInfo
+from effectlog._base.stored_phrases import DURING_HANDLING, FAILED_WITH, FINAL_HEADING, TASK_HEADING
 from effectlog._compat.earlier_paths import loaded
 from effectlog.errors import EffectFailed, EffectLogError, RunFailed
 
@@ -24,18 +25,15 @@ MESSAGE_LIMIT = 4_096
 TRACEBACK_LIMIT = 16_384
 """The maximum stored length of a traceback, in characters. A longer traceback loses its beginning."""
 
-_ORIGINAL = "The effect had failed with:"
-TASK_HEADING = "The task had failed with:"
-"""``is_final`` looks for these two headings in stored tracebacks, so they must never change."""
 DOUBT_HEADING = "The effect had raised:"
 _HANDLED = "An earlier effect had failed with:"
-"""Replaces ``_ORIGINAL`` where a traceback only quotes a final error that the task has handled."""
+"""Replaces ``FINAL_HEADING`` where a traceback only quotes a final error that the task has handled."""
 _HEADINGS = (
     "Traceback (most recent call last):",
     "The above exception was the direct cause of the following exception:",
-    "During handling of the above exception, another exception occurred:",
+    f"{DURING_HANDLING}, another exception occurred:",
     TASK_HEADING,
-    _ORIGINAL,
+    FINAL_HEADING,
     _HANDLED,
 )
 """The headings that may start an unindented line in a traceback."""
@@ -51,7 +49,7 @@ def describe(error: BaseException) -> ErrorInfo:
         lines = ""
     error = as_run_failed(error)  # Its text names the run that has to be retried first.
     if not _ends_for_good(error):
-        lines = lines.replace(_ORIGINAL, _HANDLED)
+        lines = lines.replace(FINAL_HEADING, _HANDLED)
     return ErrorInfo(
         type_name(type(error)), storable(text_of(error)[:MESSAGE_LIMIT]), storable(lines[-TRACEBACK_LIMIT:])
     )
@@ -110,7 +108,7 @@ def _traceback(error: BaseException) -> tuple[str, list[BaseException]]:
     if original:
         # Append the original traceback last, where readers look. A replayed error has no ``__cause__``.
         # It is cut so that the heading is always stored, because ``is_final`` reads that.
-        text = f"{text}\n{_ORIGINAL}\n\n{original[-TRACEBACK_LIMIT * 3 // 4 :]}"
+        text = f"{text}\n{FINAL_HEADING}\n\n{original[-TRACEBACK_LIMIT * 3 // 4 :]}"
     return text, [cause for _, cause in chain]
 
 
@@ -168,12 +166,12 @@ def is_final(error: ErrorInfo | None) -> bool:
     """Whether a run ended with an effect's ``final=`` error, which a retry would only replay."""
     if error is None or error.type == type_name(EffectFailed):  # A retry makes an undo skip such an effect.
         return False
-    *before, _ = error.traceback.split(f"\n{_ORIGINAL}\n")
+    *before, _ = error.traceback.split(f"\n{FINAL_HEADING}\n")
     if error.type != type_name(RunFailed):
         return bool(before) and TASK_HEADING not in before[0]
     # Earlier builds kept the heading of a handled error, so it must follow the class that the message names.
-    names = (name for name in re.findall(r"failed with \S*?(\w+): ", error.message) if name != "RunFailed")
-    cause = next(names, "")
+    names = re.findall(rf"{FAILED_WITH} \S*?(\w+): ", error.message)
+    cause = next((name for name in names if name != "RunFailed"), "")
     return any(TASK_HEADING not in text or cause in text.rpartition(TASK_HEADING)[2] for text in before)
 
 

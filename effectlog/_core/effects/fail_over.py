@@ -20,6 +20,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 from effectlog._base.error_info import text_of, with_causes
 from effectlog._base.internals.callers import users_site
 from effectlog._base.model import EffectState, MarkKind
+from effectlog._base.stored_phrases import TO_EFFECT
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_task
 from effectlog._core.attempt.receipt import Receipt
@@ -46,8 +47,6 @@ _PREFIX = "refusal/"
 _Event = Literal["raised", "sent", "lifted"]
 """A mark's ``by``. The effect has raised the error in ``value``, and the task went on to ``evidence``. Or an
 attempt sends it after replaying all of those errors. Or its earlier errors are no longer replayed."""
-_EFFECT = "effect "
-"""Begins the description of a step that is an effect."""
 
 
 def _place(mark: MarkRow) -> tuple[int, ...]:
@@ -56,7 +55,7 @@ def _place(mark: MarkRow) -> tuple[int, ...]:
 
 def _turned_away(mark: MarkRow) -> bool:
     """Whether the task went on to a run or a signal, of which the journal's effects say nothing."""
-    return not (mark.evidence or "").startswith(_EFFECT)
+    return not (mark.evidence or "").startswith(TO_EFFECT)
 
 
 def _marks(run: StoredRun) -> list[tuple[str, MarkRow]]:
@@ -204,7 +203,7 @@ class Refusals:
         """Record the refusals that this call follows. Raise the effect's next recorded one, if it has any."""
         attempt, key, effect = self._attempt, call.call.key, call.effect
         settled = effect is not None and effect.settled_for_good
-        self._reached.add(what := f"{_EFFECT}{key!r}")
+        self._reached.add(what := f"{TO_EFFECT}{key!r}")
         if not (call.spec.after_doubt or (settled and key in attempt.calls.called)):
             self.note_step(what, key)
         if effect is None or key not in self.to_replay or (mark := await self._next_mark(effect)) is None:

@@ -18,6 +18,7 @@ from msgspec import Struct
 from effectlog._base.error_info import MESSAGE_LIMIT, describe, storable
 from effectlog._base.model import BODY_MARKS, UNFIT_ANSWER, Applied, ErrorInfo, MarkKind, NotApplied, Unknown
 from effectlog._base.printable import shell_word
+from effectlog._base.stored_phrases import BY_LOOK_UP
 from effectlog._base.user_warnings import warn
 from effectlog._base.validation import seconds
 from effectlog._core.attempt.attempt import Attempt
@@ -48,7 +49,7 @@ from effectlog.errors import ConfigurationError, DecodingError, EffectHeld, Effe
 from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag
 from effectlog.store.rows import EffectRow
-from effectlog.store.rules.effects import BY_LOOK_UP, LOOK_AGAIN_PREFIX, is_answered
+from effectlog.store.rules.effects import LOOK_AGAIN_PREFIX, is_answered
 
 logger = logging.getLogger("effectlog")
 

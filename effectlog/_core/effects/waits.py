@@ -13,6 +13,7 @@ from typing import Any
 from effectlog._base.internals.callers import users_line
 from effectlog._base.model import BODY_MARKS, MarkKind
 from effectlog._base.printable import shell_word
+from effectlog._base.stored_phrases import ABOUT_SIGNAL, TO_SIGNAL
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_loop
@@ -32,7 +33,7 @@ from effectlog.codec import convert, for_first_caller
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow
-from effectlog.store.rules.holds_and_waits import FOREVER, name_of_signal
+from effectlog.store.rules.holds_and_waits import FOREVER
 
 _POLL = 0.1
 """Seconds between polls of the store while the run waits in the worker."""
@@ -64,7 +65,7 @@ async def _perform(attempt: Attempt, call: WaitCall) -> Any:
     if take_cancellation():
         raise asyncio.CancelledError
     if isinstance(call, SignalCall):
-        note_step(attempt, f"a wait for signal {call.key!r}")
+        note_step(attempt, TO_SIGNAL.format(key=call.key))
         if attempt.journal.earlier_steps is not None:
             attempt.journal.earlier_steps.note_reached(signal_step(call.key))
     await confirm(attempt)
@@ -269,7 +270,7 @@ class _SignalWait:
         stays = bool(later) or not attempt.journal.keys() <= attempt.calls.called
         send = f"send another with 'effectlog send {attempt.run_id} {shell_word(key)} JSON --by YOU', or "
         unfit = DecodingError(
-            f"{name_of_signal(key)}of run {attempt.run_id} was sent by {mark.by} with a value that "
+            f"{ABOUT_SIGNAL.format(key=key)}of run {attempt.run_id} was sent by {mark.by} with a value that "
             f"{self._call.name} is not declared to return: {error}; {'' if stays else send}change the "
             f"declaration, then 'effectlog retry {attempt.run_id}'",
             path=error.path,

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from functools import partial
 
+from effectlog._base.stored_phrases import TO_ENQUEUE
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.writes import post_mark, record_failures
 from effectlog._core.context import in_task_body
@@ -44,7 +45,7 @@ async def before_children(
         else:
             await run_async(attempt, partial(check, is_async=True))
     record_failures(attempt)
-    return note_step(attempt, "another run")
+    return note_step(attempt, TO_ENQUEUE)
 
 
 def _are_alerts(commands: Sequence[c.CreateRuns]) -> bool:

@@ -14,7 +14,6 @@ from weakref import WeakKeyDictionary
 
 from effectlog._base.error_info import (
     DOUBT_HEADING,
-    TASK_HEADING,
     as_run_failed,
     is_final,
     type_name,
@@ -23,6 +22,7 @@ from effectlog._base.error_info import (
 from effectlog._base.internals.callers import waiting_line
 from effectlog._base.model import MAIL, ErrorInfo, RunRecord, RunState
 from effectlog._base.printable import NEXT_CALL, ONLY_REPLAYED, effect_command, one_line
+from effectlog._base.stored_phrases import FAILED_WITH, TASK_HEADING, UNSTORED, WAS_CANCELLED
 from effectlog._base.user_warnings import warn, warn_caller
 from effectlog._base.validation import timeout_seconds
 from effectlog._compat.class_names import shown_in
@@ -51,7 +51,6 @@ from effectlog._core.runs.purged import NO_KEY, Key
 from effectlog._core.runs.send import not_found
 from effectlog._core.runs.service import RunService
 from effectlog._core.worker.maintenance import SILENT_AFTER
-from effectlog._core.worker.outcome import UNSTORED
 from effectlog._core.worker.worker_status import order_of, queues_of, worker_of
 from effectlog.clock import Duration
 from effectlog.codec import Codec, declared, misfit
@@ -201,7 +200,7 @@ class Run(Generic[R_co]):
         if end.state is RunState.SUCCEEDED:
             return self._value(end)
         if end.state is RunState.CANCELLED:
-            raise RunCancelled(f"run {self.id} was cancelled", run_id=self.id)
+            raise RunCancelled(f"run {self.id} {WAS_CANCELLED}", run_id=self.id)
         error = end.error
         kind, message, traceback = (error.type, error.message, error.traceback) if error else ("", "", "")
         message = _without_middle(kind, message)
@@ -225,7 +224,7 @@ class Run(Generic[R_co]):
         elif is_final(error):
             retry = "" if message.endswith(ONLY_REPLAYED) else f"; {ONLY_REPLAYED}"
         failed = RunFailed(
-            f"run {self.id} failed with {kind}: {message}{retry}",
+            f"run {self.id} {FAILED_WITH} {kind}: {message}{retry}",
             run_id=self.id,
             type_name=kind,
             message=message,
@@ -407,8 +406,8 @@ async def why_held(log: RunService, run: StoredRun) -> RunHeld:
     return held
 
 
-_ENDED = re.compile(rf"(?:\.\.\. )?run ({RUN_ID.pattern}) (?:was cancelled|failed with (\S+): )")
-"""Matches the start of a RunFailed or RunCancelled message. Stored errors have these words, so keep them."""
+_ENDED = re.compile(rf"(?:\.\.\. )?run ({RUN_ID.pattern}) (?:{WAS_CANCELLED}|{FAILED_WITH} (\S+): )")
+"""Matches the start of a RunFailed or RunCancelled message."""
 _ENDED_WITH_ANOTHER = (type_name(RunFailed), type_name(RunCancelled))
 _MOST_LINKS = 40
 

@@ -7,11 +7,11 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from effectlog._base.model import RunState
+from effectlog._base.stored_phrases import WITHOUT_OUTCOME
 from effectlog._core.features.undo.request import quoted_list, refuse_undo, state_in_words, undo_of
 from effectlog._core.runs.service import RunService
 from effectlog.errors import DecodingError
 from effectlog.store.rows import EffectRow, RunRow, StoredRun, StoredSummary
-from effectlog.store.rules.effects import WITHOUT_OUTCOME
 from effectlog.store.rules.late_outcomes import is_late_outcome
 from effectlog.store.rules.undo import PREFIX, applied_after_all, arguments_id, begun_mark, happened
 from effectlog.store.working_set import mark_id

@@ -11,6 +11,7 @@ from __future__ import annotations
 from copy import copy
 
 from effectlog._base.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
+from effectlog._base.stored_phrases import BY_LOOK_UP, VALUE_WAS_MISSING, WITHOUT_OUTCOME
 from effectlog.store import commands as c
 from effectlog.store.rows import EffectRow, MarkRow, RunRow
 from effectlog.store.rules.approvals import is_unapproved
@@ -31,12 +32,6 @@ from effectlog.store.rules.rate_limits import count, is_stopped
 from effectlog.store.rules.undo import keep_arguments
 from effectlog.store.working_set import WorkingSet
 
-BY_LOOK_UP = "look-up"
-"""The ``resolved_by`` value of an effect that a look-up settled."""
-_VALUE_WAS_MISSING = "completed, but its result could not be stored: "
-"""Begins the evidence line of a completed effect whose value an operator had to supply."""
-WITHOUT_OUTCOME = "earlier request(s) had no outcome"
-"""Ends the evidence of a permanent failure that followed a request which may have succeeded."""
 _GIVEN_AWAY = frozenset(
     {AttemptOutcome.RELEASED, AttemptOutcome.CANCELLED, AttemptOutcome.HELD, AttemptOutcome.WAITED}
 )
@@ -242,7 +237,7 @@ def settle(working_set: WorkingSet, command: c.SettleEffect) -> c.Outcome:
         return c.Refused(refusal, run.state, copy(effect))
     credit(effect, command.by)
     if effect.value_missing:
-        add_evidence(effect, _VALUE_WAS_MISSING + " ".join((effect.result_error or "").split()))
+        add_evidence(effect, VALUE_WAS_MISSING + " ".join((effect.result_error or "").split()))
     if command.applied:
         succeed(working_set, effect, command.result, command.result_error)
     else:
@@ -358,5 +353,5 @@ def reopen(working_set: WorkingSet, command: c.ReopenEffect) -> c.Outcome:
 def _missing_before(effect: EffectRow) -> str | None:
     """Return why the effect's own result couldn't be stored, or None if the effect had been in doubt."""
     lines = (effect.evidence or "").splitlines()
-    found = next((line for line in lines if line.startswith(_VALUE_WAS_MISSING)), None)
-    return None if found is None else found.removeprefix(_VALUE_WAS_MISSING)
+    found = next((line for line in lines if line.startswith(VALUE_WAS_MISSING)), None)
+    return None if found is None else found.removeprefix(VALUE_WAS_MISSING)

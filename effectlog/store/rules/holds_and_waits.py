@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from effectlog._base.model import UNFIT_SIGNAL, AttemptOutcome, MarkKind, Policy, RunState
+from effectlog._base.stored_phrases import ABOUT_SIGNAL
 from effectlog.store import commands as c
 from effectlog.store.rows import EffectRow, MarkRow, RunRow, WaitRow
 from effectlog.store.rules.rate_limits import keep_slot
@@ -256,12 +257,8 @@ def _is_other_signal(command: c.Mark, stored: MarkRow) -> bool:
 def _is_unfit(run: RunRow, key: str) -> bool:
     """Whether the run is a dead letter because this signal's value was unusable."""
     error = run.error if run.state is RunState.FAILED else None
-    return error is not None and error.type == UNFIT_SIGNAL and error.message.startswith(name_of_signal(key))
-
-
-def name_of_signal(key: str) -> str:
-    """Return the prefix of error messages about this signal."""
-    return f"signal {key!r} "
+    start = ABOUT_SIGNAL.format(key=key)
+    return error is not None and error.type == UNFIT_SIGNAL and error.message.startswith(start)
 
 
 def _not_over(working_set: WorkingSet, run: RunRow, command: c.Mark) -> c.Refused | None:

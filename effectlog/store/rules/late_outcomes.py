@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from effectlog._base.error_info import storable
 from effectlog._base.model import EffectState, RunState
+from effectlog._base.stored_phrases import BY_LATE_OUTCOME
 from effectlog.store.rows import EffectRow, RunRow, UnsettledEffect
 from effectlog.store.working_set import WorkingSet
 
@@ -53,18 +54,17 @@ def shortened(text: str) -> str:
     return line if len(line) <= _LONGEST_VALUE else f"{line[:_LONGEST_VALUE]}…"
 
 
-_LATE = "late outcome of attempt"
 _LONGEST_VALUE = 200
 
 
 def late_outcome_of(attempt: int) -> str:
     """Return the source label for an outcome that arrived after its attempt had lost the run."""
-    return f"{_LATE} {attempt}"
+    return f"{BY_LATE_OUTCOME} {attempt}"
 
 
 def is_late_outcome(source: str) -> bool:
     """Whether the source label denotes a late return of the effect's function rather than a decision."""
-    return source.startswith(_LATE)
+    return source.startswith(BY_LATE_OUTCOME)
 
 
 def credit(effect: EffectRow, by: str | None) -> None:

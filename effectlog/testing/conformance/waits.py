@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from effectlog._base.model import UNFIT_SIGNAL, AttemptOutcome, ErrorInfo, MarkKind, Policy, RunState
+from effectlog._base.stored_phrases import ABOUT_SIGNAL
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow
-from effectlog.store.rules.holds_and_waits import name_of_signal
 from effectlog.testing.conformance.bench import Bench, Topic, accepted, equal
 
 WAITS = Topic("waits")
@@ -119,7 +119,7 @@ async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.do(_send(fence.run_id))
     await bench.do(_send(fence.run_id, key="other"))
-    error = ErrorInfo(UNFIT_SIGNAL, f"{name_of_signal('paid')}can't be taken")
+    error = ErrorInfo(UNFIT_SIGNAL, f"{ABOUT_SIGNAL.format(key='paid')}can't be taken")
     await bench.end(fence, RunState.FAILED, AttemptOutcome.ERROR, error=error)
     await bench.refuses(_send(fence.run_id, b"2", key="other"), c.Refusal.CONFLICT)
     for outcome in await bench.batch(_send(fence.run_id, b"2"), _send(fence.run_id, b"3")):

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from effectlog._base.error_info import describe
 from effectlog._base.model import EffectState, Policy
 from effectlog._base.retry import Retry
+from effectlog._base.stored_phrases import NOT_UNDONE
 from effectlog._core.attempt import around
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.changed_keys import EarlierRecords
@@ -247,7 +248,7 @@ def _stop_once(attempt: Attempt, effect: EffectRow, error: Exception) -> None:
     key = PREFIX + effect.key
     if not isinstance(error, EffectRejected) and not (key in attempt.journal and attempt.journal[key].final):
         raise error
-    start = f"effect {effect.key!r} of run {effect.run_id} is not undone: "
+    start = NOT_UNDONE.format(key=effect.key, run_id=effect.run_id)
     if any(earlier.error and earlier.error.message.startswith(start) for earlier in attempt.run.attempts):
         logger.warning(
             "effectlog: effect %r of run %s stays done: its undo failed permanently, and run %s was retried",
