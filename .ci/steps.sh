@@ -46,9 +46,18 @@ report() {
     ! grep -q FAILED "$work/report"
 }
 
+# use_pins: from here on, no new release of a package changes what is installed. The date holds for the steps
+# that choose other versions than the pinned ones.
+pins=()
+use_pins() {
+    pins=(--constraint "$PWD/.ci/constraints.txt")
+    UV_EXCLUDE_NEWER=$(sed -n 's/^# released before: //p' .ci/constraints.txt)
+    export UV_EXCLUDE_NEWER
+}
+
 install_uv() {
     python3 -m venv --without-pip "$work/uv"
-    python3 -m pip --python "$work/uv/bin/python" install --quiet uv
+    python3 -m pip --python "$work/uv/bin/python" install --quiet ${pins[@]+"${pins[@]}"} uv # macOS's bash needs the "+".
 }
 
 # from_debian [PACKAGE...]: install these, and apt's lists if it has none. Without root, do that yourself.
@@ -115,7 +124,7 @@ windows_readme() {
         echo "> $command" && echo "$command" >command.bat
         PYTEST_ADDOPTS="-q -m core $*" .ci/wine "$work/wine" cmd /q /c command.bat
     done <<<"$(command_after windows)"
-    uv pip install --quiet --python-platform windows --python-version 3.11 --only-binary :all: \
+    uv pip install --quiet --python-platform windows --python-version 3.11 --only-binary :all: "${pins[@]}" \
         --target .venv/Lib/site-packages --requirements pyproject.toml --extra ui --extra postgres httpx
 }
 

@@ -52,7 +52,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: python3 -m venv .venv && .venv/bin/pip install -q -e . && .venv/bin/effectlog demo
-      - run: .venv/bin/pip install -q -e ".[test]" && .venv/bin/pytest
+      - run: .venv/bin/pip install -q -c .ci/constraints.txt -e ".[test]" && .venv/bin/pytest
 
   windows:
     runs-on: windows-latest
@@ -72,6 +72,6 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: python -m venv .venv
-      - run: .venv\Scripts\pip install -q -e ".[test]"
+      - run: .venv\Scripts\pip install -q -c .ci/constraints.txt -e ".[test]"
       - run: .venv\Scripts\effectlog demo
       - run: .venv\Scripts\pytest
