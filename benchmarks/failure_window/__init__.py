@@ -5,6 +5,9 @@ stored. ``scenarios`` says what must come out, ``worker`` is the process that is
 starts and signals processes, ``runner`` plays one scenario, ``analyzer`` reads the records that the runs left
 behind. The destination is ``effectlog.testing.destinations`` in a process of its own.
 
+The scenarios follow the article "Task recovery does not make email delivery exactly-once", which tries
+them on Mastra's background tasks. "The article" in this package is that one.
+
 The invariant: an interruption comes at a boundary that the worker itself reported, never after a guess at
 how long something takes.
 """

@@ -115,7 +115,8 @@ def _table(aggregate: dict[str, Any]) -> Iterator[str]:
     runs = sum(case["runs"] for case in cases.values())
     yield f"### Failure window on {aggregate['store']}: {runs} runs\n"
     yield "Requests/accepted effects and whose result is stored. Takeover: milliseconds from the interruption to B's begin, median and range."
-    yield "The last column is what the article's text states of its own system; a dash where it states nothing.\n"
+    yield 'The last column is what the article "Task recovery does not make email delivery exactly-once"'
+    yield "states of Mastra's background tasks; a dash where it states nothing.\n"
     forms = " | ".join(form.value for form in Form)
     yield f"| | scenario | {forms} | takeover, ms | article |"
     yield "|---|---|" + "---|" * (len(Form) + 2)

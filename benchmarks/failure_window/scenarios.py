@@ -1,7 +1,7 @@
 """What is played, and what must come out: the table of scenarios and forms. Pure.
 
-Numbers of the article are here only where its text states them; a cell that can be deduced from the text
-is left empty.
+Numbers of the article "Task recovery does not make email delivery exactly-once" are here only where its
+text states them; a cell that can be deduced from the text is left empty.
 """
 
 from __future__ import annotations
