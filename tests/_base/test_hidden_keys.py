@@ -1,12 +1,11 @@
 """Danger: a message is reworded, and ``effect_keys=False`` no longer finds the key in it."""
 
 import asyncio
-from collections.abc import AsyncIterator
 from datetime import UTC, datetime
-from pathlib import Path
 
 import pytest
 from support.hidden_keys import is_hidden
+from support.own_log import log
 
 from effectlog import (
     EffectLog,
@@ -25,13 +24,9 @@ from effectlog import (
 from effectlog._base.printable import effect_command
 from effectlog.blocking import sleep as blocking_sleep
 
+__all__ = ["log"]
+
 KEY = "ann@example.org"
-
-
-@pytest.fixture
-async def log(tmp_path: Path) -> AsyncIterator[EffectLog]:
-    async with EffectLog(tmp_path / "runs.db", check_store=False) as opened:
-        yield opened
 
 
 @signal(key=KEY)

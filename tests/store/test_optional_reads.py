@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import pytest
+from support.own_log import log
 
-from effectlog import ConfigurationError, EffectLog, Retry, RunFailed, RunState, durable_task
+from effectlog import ConfigurationError, Retry, RunFailed, RunState, durable_task
 from effectlog.store.optional_reads import OptionalReads
 from effectlog.store.protocol import RunFilter, Store
+
+__all__ = ["log"]
 
 
 class Minimal:
@@ -20,12 +23,6 @@ class Minimal:
 @durable_task(name="optional_reads.fails", retry=Retry(max_attempts=1))
 async def fails() -> None:
     raise ValueError("no")
-
-
-@pytest.fixture
-async def log(tmp_path):
-    async with EffectLog(tmp_path / "runs.db") as log:
-        yield log
 
 
 async def test_a_built_in_store_uses_no_fallback(log):

@@ -12,10 +12,13 @@ from typing import Any
 
 import pytest
 from support import peers
+from support.bare_store import store
 
 from effectlog import Applied, EffectLog, Retry, RunFailed, RunState, durable_task, effect
 from effectlog._base.model import AttemptOutcome
 from effectlog._core.clients.read_errors import retry_delay_of
+
+__all__ = ["store"]
 
 aiohttp = pytest.importorskip("aiohttp")
 
@@ -116,13 +119,6 @@ def test_a_date_without_a_zone_is_no_local_time(sent: str, again: str) -> None:
     headers = {"Date": now.strftime(sent), "Retry-After": (now + timedelta(minutes=2)).strftime(again)}
     error.headers = headers  # type: ignore[attr-defined]
     assert retry_delay_of(error) == 120.0
-
-
-@pytest.fixture(params=["sqlite", "postgres"])
-def store(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    if request.param == "sqlite":
-        return str(tmp_path / "runs.db")
-    return str(request.getfixturevalue("postgres_database"))
 
 
 _asked: list[float] = []

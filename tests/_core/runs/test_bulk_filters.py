@@ -1,14 +1,16 @@
 """What is done to many runs at once names them, and an age or a number that is none takes nothing away."""
 
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
+from support.own_log import log
 
 from effectlog import ConfigurationError, EffectLog, RunNotFound, RunState, durable_task
+
+__all__ = ["log"]
 
 ANY: Any = "soon"
 
@@ -20,12 +22,6 @@ def instant(n: int) -> int:
 
 @durable_task
 def other() -> None: ...
-
-
-@pytest.fixture
-async def log(tmp_path: Path) -> AsyncIterator[EffectLog]:
-    async with EffectLog(str(tmp_path / "runs.db"), check_store=False) as opened:
-        yield opened
 
 
 REFUSED: dict[str, tuple[Callable[[EffectLog], Awaitable[Any]], str]] = {

@@ -3,15 +3,15 @@ too."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from pathlib import Path
-
 import pytest
+from support.bare_store import log, store
 
 from effectlog import EffectLog, Retry, RunFailed, durable_task
 from effectlog._core.runs.records import folded
 from effectlog._core.runs.run import Run
 from effectlog.store.protocol import RunFilter, SumsUpRuns
+
+__all__ = ["log", "store"]
 
 
 class GatewayError(Exception):
@@ -21,19 +21,6 @@ class GatewayError(Exception):
 @durable_task(name="alike.pay", retry=Retry(max_attempts=1))
 async def pay(why: str) -> None:
     raise GatewayError(why)
-
-
-@pytest.fixture(params=["sqlite", "postgres"])
-def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    if request.param == "postgres":
-        return str(request.getfixturevalue("postgres_database"))
-    return str(tmp_path / "runs.db")
-
-
-@pytest.fixture
-async def log(url: str) -> AsyncIterator[EffectLog]:
-    async with EffectLog(url, check_store=False) as opened:
-        yield opened
 
 
 async def _failed(run: Run[None]) -> None:

@@ -9,11 +9,14 @@ import warnings
 from pathlib import Path
 
 import pytest
+from support.bare_store import store
 
 from effectlog import EffectLog, EffectLogWarning, Run, durable_task
 from effectlog._core.runs import run as unserved
 from effectlog.store import commands as c
 from effectlog.store.rows import StoredSummary
+
+__all__ = ["store"]
 
 AFTER = 0.1
 
@@ -30,13 +33,6 @@ async def other() -> None: ...
 @pytest.fixture(autouse=True)
 def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(unserved, "AFTER", AFTER)
-
-
-@pytest.fixture(params=["sqlite", "postgres"])
-def store(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    if request.param == "sqlite":
-        return str(tmp_path / "runs.db")
-    return str(request.getfixturevalue("postgres_database"))
 
 
 async def told(run: Run[int]) -> warnings.WarningMessage:

@@ -8,18 +8,20 @@ import os
 import subprocess
 import sys
 import warnings
-from collections.abc import AsyncIterator
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import httpx
 import pytest
+from support.bare_store import log
 
 from effectlog import EffectLog, EffectLogWarning, Retry, Run, RunFailed, durable_task, effect
 from effectlog._core.features.children.tree import aftermath
 from effectlog._tools.doctor.examination import examine
 from effectlog.ui import asgi
+
+__all__ = ["log"]
 
 at_hand = {"address": False}
 
@@ -79,12 +81,6 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     """A file, unless a test asks for PostgreSQL."""
     postgres = getattr(request, "param", "sqlite") == "postgres"
     return str(request.getfixturevalue("postgres_database") if postgres else tmp_path / "runs.db")
-
-
-@pytest.fixture
-async def log(store: str) -> AsyncIterator[EffectLog]:
-    async with EffectLog(store, check_store=False) as opened:
-        yield opened
 
 
 @pytest.fixture

@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+from support.bare_store import log
 from support.failing_store import FailingStore
 
 from effectlog import EffectLog, Retry, RunCancelled, RunFailed, RunNotFound, StoreError, durable_task
@@ -20,6 +21,8 @@ from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.protocol import Store
 from effectlog.store.rows import RunEnd
 from effectlog.store.sqlite.store import SqliteStore
+
+__all__ = ["log"]
 
 
 class Gate:
@@ -67,12 +70,6 @@ class Watched(FailingStore):
 @pytest.fixture
 async def store(tmp_path: Path) -> Watched:
     return Watched(str(tmp_path / "runs.db"))
-
-
-@pytest.fixture
-async def log(store: Watched) -> AsyncIterator[EffectLog]:
-    async with EffectLog(store, check_store=False) as opened:
-        yield opened
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])

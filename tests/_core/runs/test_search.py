@@ -6,13 +6,14 @@ from __future__ import annotations
 import inspect
 import json
 import pickle
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
+from support.bare_store import log, store
 from support.callers import transaction
 
 from effectlog import (
@@ -27,6 +28,8 @@ from effectlog import (
     current_attempt,
     durable_task,
 )
+
+__all__ = ["log", "store"]
 
 
 class DeclinedError(Exception):
@@ -44,23 +47,10 @@ def decline(order: str) -> None:
 
 
 @durable_task(name="finding.children")
-async def children(url: str) -> str:
-    async with EffectLog(url, check_store=False) as log:
+async def children(store: str) -> str:
+    async with EffectLog(store, check_store=False) as log:
         await log.enqueue(pay.with_options(idempotency_key="child"), "child")
     return current_attempt().run_id
-
-
-@pytest.fixture(params=["sqlite", "postgres"])
-def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    if request.param == "postgres":
-        return str(request.getfixturevalue("postgres_database"))
-    return str(tmp_path / "runs.db")
-
-
-@pytest.fixture
-async def log(url: str) -> AsyncIterator[EffectLog]:
-    async with EffectLog(url, check_store=False) as opened:
-        yield opened
 
 
 async def test_a_key_leads_to_its_run_and_its_result(log: EffectLog) -> None:
@@ -122,11 +112,11 @@ async def test_what_was_enqueued_under_a_key_goes_before_what_was_emitted_under_
     assert await log.find_run(pay, "order:1") == run
 
 
-async def test_every_filter_finds_what_it_says_alone_and_together(log: EffectLog, url: str) -> None:
+async def test_every_filter_finds_what_it_says_alone_and_together(log: EffectLog, store: str) -> None:
     began = datetime.now(UTC) - timedelta(minutes=1)  # The store's clock is another one.
     paid = await log.enqueue(pay.with_options(idempotency_key="k", correlation_id="order"), "a")
     declined = await log.enqueue(decline.with_options(idempotency_key="k", correlation_id="order"), "a")
-    parent = await log.enqueue(children, url)
+    parent = await log.enqueue(children, store)
     async with log.worker():
         await paid.result(timeout=20)
         with pytest.raises(RunFailed):
@@ -162,7 +152,7 @@ def misuse() -> None:
     raise EffectConflict("the task's own")
 
 
-async def test_an_error_of_ours_is_known_by_both_of_its_paths(log: EffectLog, url: str) -> None:
+async def test_an_error_of_ours_is_known_by_both_of_its_paths(log: EffectLog, store: str) -> None:
     """The first build stored the module of its exceptions, which its programs compare and look for."""
     then, now = "effectlog.errors.EffectConflict", "effectlog.EffectConflict"
     old, new = [await log.enqueue(misuse) for _ in range(2)]
@@ -171,8 +161,8 @@ async def test_an_error_of_ours_is_known_by_both_of_its_paths(log: EffectLog, ur
             with pytest.raises(RunFailed) as failed:
                 await run.result(timeout=20)
             assert failed.value.type_name == then
-    table = "effectlog.runs" if url.startswith("postgres") else "effectlog_runs"
-    async with transaction(url, commit=True) as connection:
+    table = "effectlog.runs" if store.startswith("postgres") else "effectlog_runs"
+    async with transaction(store, commit=True) as connection:
         updated = connection.execute(f"UPDATE {table} SET error_type = '{then}' WHERE id = '{old.id}'")
         if inspect.isawaitable(updated):
             await updated

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from support.bare_store import store
 from support.on_each_store import asked, reached
 from support.telemetry_seen import Seen, attributes, events
 
@@ -23,14 +23,10 @@ from effectlog import (
     telemetry,
 )
 
+__all__ = ["store"]
+
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import ReadableSpan
-
-
-@pytest.fixture(params=["sqlite", "postgres"])
-def store(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    on_postgres = request.param == "postgres"
-    return str(request.getfixturevalue("postgres_database") if on_postgres else tmp_path / "log.db")
 
 
 @effect(key="wire:{order}", name="decided.wire", approval="Wire {order}?")

@@ -3,27 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
 from support.ghost import paused
+from support.on_each_store import log
 
 from effectlog import ConfigurationError, EffectLog, Retry, RunFailed, current_log, durable_task, effect
 from effectlog._core.features.undo.task import PREFIX
+
+__all__ = ["log"]
 
 pytestmark = pytest.mark.usefixtures("own_schedules")
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])
-def url(request: pytest.FixtureRequest) -> str:
+def store(request: pytest.FixtureRequest) -> str:
     return ":memory:" if request.param == "sqlite" else str(request.getfixturevalue("postgres_database"))
-
-
-@pytest.fixture
-async def log(url: str) -> AsyncIterator[EffectLog]:
-    async with EffectLog(url) as log:
-        yield log
 
 
 @effect(key="unsend")

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.bare_store import store
 from support.worker_processes import Field
 
 from effectlog import (
@@ -20,6 +21,8 @@ from effectlog import (
     durable_task,
     effect,
 )
+
+__all__ = ["store"]
 
 QUICK = {"delay": 0.0, "jitter": 0.0}
 
@@ -251,13 +254,6 @@ def test_a_follow_up_that_cannot_be_called_is_refused_at_declaration() -> None:
 # starts.
 
 AT_ONCE = Retry(max_attempts=1_000_000, delay=0.0)
-
-
-@pytest.fixture(params=["sqlite", "postgres"])
-def store(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    if request.param == "sqlite":
-        return str(tmp_path / "runs.db")
-    return str(request.getfixturevalue("postgres_database"))
 
 
 @durable_task(name="always_fails", retry=AT_ONCE)

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 from released.migrations.note_migrations import hashes, noted
+from support.bare_store import store
 from support.postgres_commands import psql
 from support.released_builds import SECOND, environment_of
 
@@ -22,6 +23,8 @@ from effectlog.store.rules.execute import execute
 from effectlog.store.sql import statements, transaction
 from effectlog.store.sql.statements import Migration
 from effectlog.store.sqlite import SqliteStore
+
+__all__ = ["store"]
 
 PROGRAM = """
 import asyncio, sys
@@ -47,13 +50,6 @@ PLANTED = {
 
 @durable_task(name="never executed")
 async def order() -> None: ...
-
-
-@pytest.fixture(params=["sqlite", "postgres"])
-def store(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    if request.param == "sqlite":
-        return str(tmp_path / "runs.db")
-    return str(request.getfixturevalue("postgres_database"))
 
 
 def on_the_earlier_build(store: str, folder: Path) -> subprocess.CompletedProcess[str]:

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from support.failing_store import FailingStore, holds
+from support.own_log import log
 
 from effectlog import (
     AttemptOutcome,
@@ -28,6 +29,8 @@ from effectlog import (
 )
 from effectlog.destinations import STRIPE
 
+__all__ = ["log"]
+
 ONCE = Retry(max_attempts=1)
 sent: list[tuple[str, float]] = []
 answers: dict[str, list[Exception]] = {}
@@ -37,12 +40,6 @@ answers: dict[str, list[Exception]] = {}
 def _nothing_sent() -> None:
     sent.clear()
     answers.clear()
-
-
-@pytest.fixture
-async def log(tmp_path: Path) -> Any:
-    async with EffectLog(tmp_path / "runs.db") as log:
-        yield log
 
 
 class TooManyRequestsError(Exception):

@@ -10,8 +10,11 @@ from typing import Any
 
 import pytest
 import tick_app
+from support.bare_store import store
 
 from effectlog import EffectLog
+
+__all__ = ["store"]
 
 processes = multiprocessing.get_context("spawn")
 
@@ -45,13 +48,6 @@ async def test_a_kill_around_a_tick_leaves_both_or_neither(tmp_path: Path, point
                 await asyncio.sleep(0.05)
     assert found == every(1, found)
     assert found[0] == first, "the tick at which the process died is lost"
-
-
-@pytest.fixture(params=["sqlite", "postgres"])
-def store(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    if request.param == "sqlite":
-        return str(tmp_path / "runs.db")
-    return str(request.getfixturevalue("postgres_database"))
 
 
 @pytest.mark.slow
