@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextvars
 import threading
 from collections.abc import AsyncIterator, Iterator
@@ -13,6 +12,7 @@ from typing import Any
 
 import pytest
 from support.on_each_store import log, reached, store
+from support.polling import eventually
 
 from effectlog import (
     ConfigurationError,
@@ -150,8 +150,7 @@ async def test_a_worker_without_the_declaration_leaves_the_run_to_another(log: E
         run = await log.enqueue(whose)
     carried.declared.clear()
     async with log.worker():
-        while (record := await run.record()).error is None:
-            await asyncio.sleep(0.01)
+        record = await eventually(run.record, lambda record: record.error is not None)
     assert (record.state, record.attempts[0].outcome) == ("pending", "released")
     assert "'tenant', which this process doesn't declare" in record.error.message
 

@@ -8,6 +8,7 @@ import asyncio
 import dataclasses
 
 import pytest
+from support.polling import eventually
 
 from effectlog import Retry, RunFailed, RunState, current_log, durable_task, effect, join
 
@@ -53,10 +54,8 @@ async def test_the_parent_names_the_doubt_that_it_waits_for_and_the_whole_tree_i
         async with log.worker():
             run = await log.enqueue(charge_orders)
             async with asyncio.timeout(20):
-                while not (held := await log.list_runs(state=RunState.HELD)):
-                    await asyncio.sleep(0.01)
-                while (await run.record()).state is not RunState.WAITING:
-                    await asyncio.sleep(0.01)
+                held = await eventually(lambda: log.list_runs(state=RunState.HELD))
+                await eventually(run.record, lambda record: record.state is RunState.WAITING)
                 # The parent can park before the worker claims the other child, and a drain claims nothing.
                 await (await log.find_run(charge_order, "charge:8")).result()
         told = f"2 runs; charge:7 of run {held[0].id} is in doubt"

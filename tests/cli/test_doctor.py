@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 import shop_app
 from support.on_each_store import reached
+from support.polling import eventually
 
 from effectlog import CodecUnavailable, EffectLog, Retry, RunHeld, durable_task, effect
 from effectlog import signal as awaits
@@ -167,8 +168,7 @@ async def test_it_is_named_with_its_class_and_tried_ever_less_often(stored, labe
 
         monkeypatch.setattr(log.run_service.engine, "commit", noting)
         async with log.worker(tasks=[ships]):
-            while len((await run.record()).attempts) < 6:
-                await asyncio.sleep(0.005)
+            await eventually(run.record, lambda record: len(record.attempts) >= 6, interval=0.005)
         examined = stored.inside("doctor", "--json")
         attempts = (await run.record()).attempts
         begun = [

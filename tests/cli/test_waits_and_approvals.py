@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 import subprocess
 from typing import Any
@@ -10,6 +9,7 @@ from typing import Any
 import pytest
 import wait_app
 from support.platforms import NO_BASH, not_on_windows
+from support.polling import eventually
 
 from effectlog import EffectRejected, QuestionRecord, Retry, Run, RunState, durable_task, effect
 
@@ -25,9 +25,7 @@ async def test_a_healthy_wait_is_shown_sent_to_and_nothing_to_look_after(there, 
     async with there.log() as log:
         async with log.worker(tasks=[wait_app.follow_up]):
             run = await log.enqueue(wait_app.follow_up, "A", 0.0)
-            async with asyncio.timeout(20):
-                while (await run.record()).state is not RunState.WAITING:
-                    await asyncio.sleep(0.01)
+            await eventually(run.record, lambda record: record.state is RunState.WAITING, timeout=20)
         listed = there.inside("runs", "--state", "waiting")
         assert "waits for signal delivery:A" in listed.out
         assert there.inside("runs", "--json").json[0]["waiting"]["key"] == "delivery:A"
@@ -62,13 +60,11 @@ async def test_who_waits_under_an_old_name_is_found_before_the_wait_is_over(ther
     async with there.log() as log:
         async with log.worker(tasks=[wait_app.follow_up]):
             run = await log.enqueue(wait_app.follow_up, "A", 0.0)
-            async with asyncio.timeout(20):
-                while (await run.record()).state is not RunState.WAITING:
-                    await asyncio.sleep(0.01)
+            await eventually(run.record, lambda record: record.state is RunState.WAITING, timeout=20)
         async with log.worker(tasks=[renamed]):
-            async with asyncio.timeout(20):
-                while (found := there.inside("doctor")).code == 0:
-                    await asyncio.sleep(0.01)
+            found = await eventually(
+                lambda: there.inside("doctor"), lambda found: found.code != 0, timeout=20
+            )
             assert "1 waiting run of follow up, and no live worker knows the task" in found.out
             assert "give the renamed task aliases=" in found.out
             assert "no worker knows its task" in there.inside("runs").out
@@ -101,9 +97,7 @@ async def pays(invoice: str) -> str:
 
 
 async def held(run: Run[Any]) -> None:
-    async with asyncio.timeout(20):
-        while (await run.record()).state != "held":
-            await asyncio.sleep(0.01)
+    await eventually(run.record, lambda record: record.state == "held", timeout=20)
 
 
 @not_on_windows(NO_BASH)
@@ -140,9 +134,11 @@ async def test_what_is_asked_is_shown_whole_and_answered_by_the_printed_commands
             "answer": "rejected",
             "state": "pending",
         }
-        async with asyncio.timeout(20):
-            while not all([(await run.record()).state.ended for run in (first, second)]):
-                await asyncio.sleep(0.01)
+
+        async def run_states():
+            return {(await run.record()).state for run in (first, second)}
+
+        await eventually(run_states, lambda states: all(state.ended for state in states), timeout=20)
         assert (await first.result(), await second.result()) == ("paid DE1", "YOU: WHY")
     assert "rejected" in there.inside("show", second.id).out
     assert there.inside("questions").out.strip() == "no open questions"

@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 import shutil
 import signal
-import time
 from typing import NamedTuple
 
 import pytest
 import shop_app
+from support.polling import eventually_sync
 from support.terminal import Terminal
 
 
@@ -112,8 +112,7 @@ def half_done(tmp_path_factory):
     with terminal.log() as log:
         run = log.sync.get_run(run_id)
         with terminal.worker(module="edited"):
-            while [effect.state for effect in run.record().effects] != ["completed"] * 2:
-                time.sleep(0.01)
+            eventually_sync(lambda: [effect.state for effect in run.record().effects] == ["completed"] * 2)
     return terminal.folder, run_id
 
 

@@ -6,23 +6,16 @@ import random
 import signal
 import time
 from collections import Counter
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 from django_project import Project, read_until
+from support.polling import eventually_sync
 
 from effectlog import Applied, EffectLog, NotApplied
 from effectlog.testing import CountingDestination
 
 WORKER = ("manage.py", "effectlog_worker")
-
-
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 @pytest.mark.slow
@@ -31,7 +24,7 @@ def test_the_kill_of_the_page_charges_once(project: Project) -> None:
     with EffectLog(project.store) as log:
         with project.started(*WORKER, PAUSE="60") as worker:
             read_until(worker, "charging 1999")
-            until(lambda: log.sync.list_runs()[0].effects[0].state == "completed")
+            eventually_sync(lambda: log.sync.list_runs()[0].effects[0].state == "completed", timeout=90)
         with project.started(*WORKER, "--name", "second", "--drain=30") as worker:
             output = read_until(worker, "Subject: Receipt for order 1")
             worker.send_signal(signal.SIGTERM)
@@ -60,7 +53,7 @@ def test_a_shop_is_right_to_the_cent(project: Project, mailbox: Any, database: s
                 if number < kills / 2:
                     time.sleep(random.uniform(0.05, 0.3))  # The moment of the kill, not a wait.
                 else:  # The receipts queue behind the sales, so aim at them.
-                    until(lambda: len(mailbox.mails) > sent)  # noqa: B023 - called at once
+                    eventually_sync(lambda: len(mailbox.mails) > sent, timeout=90)  # noqa: B023 - called at once
         mailbox.silent = False
         resolved = []
 
@@ -75,7 +68,7 @@ def test_a_shop_is_right_to_the_cent(project: Project, mailbox: Any, database: s
             return len(log.sync.list_runs(state="succeeded", limit=9999, values=False)) >= 2 * orders
 
         with project.started(*WORKER, "--log-level=error"):
-            until(is_done)
+            eventually_sync(is_done, timeout=90)
         runs, charges, requests = log.sync.list_runs(limit=9999), provider.effects(), provider.requests()
     assert len(runs) == 2 * orders
     assert sorted(charge.body["cents"] for charge in charges) == list(range(100, 100 + orders))

@@ -1,12 +1,12 @@
 """Mail through real sockets. The cases are in ``django_mails`` and ``django_outbox``."""
 
-import time
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from django_project import Project, read_until
 from support.mail_checks import CHECKS, check
+from support.polling import eventually_sync
 
 from effectlog import EffectLog, RunNotFound
 
@@ -44,8 +44,7 @@ def test_after_switching_back_a_worker_that_names_the_outbox_sends_and_purges_th
             read_until(worker, "Subject: Welcome")
             log.sync.get_run(run.id).result(60)
         with project.started(*command):
-            while log.sync.list_runs():
-                time.sleep(0.05)
+            eventually_sync(lambda: not log.sync.list_runs(), interval=0.05)
 
 
 @pytest.mark.slow

@@ -6,7 +6,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
@@ -14,6 +13,7 @@ from pathlib import Path
 from textwrap import indent
 
 import pytest
+from support.polling import eventually_sync
 from support.snippets import code_blocks
 
 from effectlog import EffectLog
@@ -83,11 +83,13 @@ class Machine:
         assert process.stdin is not None
         process.stdin.write("\n")
         process.stdin.flush()
-        until = time.monotonic() + SOON
-        while self.mails(day) != ["ann", "bob"]:
-            assert process.poll() is None, finish(process)
-            assert time.monotonic() < until
-            time.sleep(0.01)
+
+        def has_mailed_bob() -> bool:
+            mailed = self.mails(day) == ["ann", "bob"]
+            assert mailed or process.poll() is None, finish(process)
+            return mailed
+
+        eventually_sync(has_mailed_bob, timeout=SOON)
         return process
 
 

@@ -15,7 +15,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from configparser import RawConfigParser
 from http.client import HTTPConnection
@@ -26,6 +25,7 @@ import health_app
 import pytest
 import yaml
 from support import APPS
+from support.polling import eventually_sync
 
 from effectlog import EffectLog, RunState
 
@@ -168,13 +168,6 @@ def place(tmp_path: Path, postgres_database: str) -> Place:
     return Place(tmp_path, port, postgres_database)
 
 
-def eventually(wanted: Callable[[], bool]) -> None:
-    until = time.monotonic() + SOON
-    while not wanted():
-        assert time.monotonic() < until
-        time.sleep(0.05)
-
-
 @pytest.fixture
 def started(place: Place) -> Iterator[Callable[[Deployment], subprocess.Popen[bytes]]]:
     processes: list[subprocess.Popen[bytes]] = []
@@ -201,14 +194,14 @@ async def test_a_worker_is_deployed_asked_and_stopped_as_the_page_says(
     deployment = read(place)
     assert deployment.drain + 10 <= deployment.patience
     worker = started(deployment)
-    eventually(lambda: all(probe() for probe in deployment.probes))
+    eventually_sync(lambda: all(probe() for probe in deployment.probes), timeout=SOON, interval=0.05)
     begun, go_on = place.folder / "begun", place.folder / "go on"
     async with EffectLog(deployment.store) as log:
         run = await log.enqueue(health_app.waits_for, str(begun), str(go_on))
-        eventually(begun.exists)
+        eventually_sync(begun.exists, timeout=SOON, interval=0.05)
         worker.send_signal(deployment.stop)
         ready = asks(place.port, "/ready")
-        eventually(lambda: not ready())
+        eventually_sync(lambda: not ready(), timeout=SOON, interval=0.05)
         assert deployment.probes[0]()  # It is not killed for draining.
         go_on.touch()
         assert worker.wait(SOON) == 0
@@ -221,13 +214,13 @@ async def test_the_second_signal_ends_a_drain(place: Place, started: Any) -> Non
     deployment = systemd(place)
     worker = started(deployment)
     begun = place.folder / "begun"
-    eventually(deployment.probes[0])
+    eventually_sync(deployment.probes[0], timeout=SOON, interval=0.05)
     async with EffectLog(deployment.store) as log:
         run = await log.enqueue(health_app.waits_for, str(begun), "never")
-        eventually(begun.exists)
+        eventually_sync(begun.exists, timeout=SOON, interval=0.05)
         worker.send_signal(deployment.stop)
         ready = asks(place.port, "/ready")
-        eventually(lambda: not ready())
+        eventually_sync(lambda: not ready(), timeout=SOON, interval=0.05)
         (second,) = set(told)
         worker.send_signal(signal.Signals[second])
         assert worker.wait(SOON) == 0

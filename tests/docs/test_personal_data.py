@@ -1,6 +1,5 @@
 """Runs the codec of the page "Personal data" in logs, commands and workers."""
 
-import asyncio
 import importlib
 import re
 import subprocess
@@ -16,6 +15,7 @@ from cryptography.fernet import Fernet
 from support.markers import KEYS, marker, plant, scan
 from support.on_each_store import reached, store
 from support.own_tasks import own_schedules
+from support.polling import eventually
 from support.snippets import code_blocks
 from support.terminal import Terminal
 
@@ -214,9 +214,11 @@ async def test_a_worker_with_a_stale_key_leaves_runs_to_one_with_the_new_key(
         runs = [await log.enqueue(shop.greet, "Ada", number) for number in range(10)]
         with terminal.worker(*CODEC, module="vault_shop"):
             assert await (await old.enqueue(shop.greet, "Bob", 10)).result(30) == "Bob"
-            async with asyncio.timeout(30):
-                while "no key in VAULT_KEYS" not in terminal.inside("show", runs[0].id).out:
-                    await asyncio.sleep(0.05)
+            await eventually(
+                lambda: "no key in VAULT_KEYS" in terminal.inside("show", runs[0].id).out,
+                timeout=30,
+                interval=0.05,
+            )
             monkeypatch.setenv("VAULT_KEYS", f"{NEW},{OLD}")
             with terminal.worker(*CODEC, module="vault_shop"):
                 assert [await run.result(60) for run in runs] == ["Ada"] * 10

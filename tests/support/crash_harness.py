@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TextIO
 
 from support import APPS, platforms, with_support
+from support.polling import eventually_sync
 
 
 class Zygote:
@@ -167,8 +168,9 @@ def wait_until_stopped(pid: int) -> None:
         time.sleep(0.05)
         return
     threads = Path(f"/proc/{pid}/task")
-    while any(" T " not in (thread / "stat").read_text() for thread in threads.iterdir()):
-        time.sleep(0.001)
+    eventually_sync(
+        lambda: all(" T " in (thread / "stat").read_text() for thread in threads.iterdir()), interval=0.001
+    )
 
 
 def is_locked(store: str) -> bool:

@@ -1,6 +1,5 @@
 """What most tests of doubt need: a log on a file of the test's own, and a wait for a run's state."""
 
-import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -9,6 +8,7 @@ import pytest
 
 from effectlog import EffectLog, Run, RunRecord
 from support.new_store import new_store
+from support.polling import eventually
 
 
 @pytest.fixture
@@ -35,9 +35,6 @@ def until() -> Until:
     """Wait until a run is in one of these states and give its record."""
 
     async def wait(run: Run[Any], *states: str, timeout: float = 20.0) -> RunRecord:
-        async with asyncio.timeout(timeout):
-            while (record := await run.record()).state not in states:
-                await asyncio.sleep(0.01)
-        return record
+        return await eventually(run.record, lambda record: record.state in states, timeout=timeout)
 
     return wait

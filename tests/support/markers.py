@@ -31,6 +31,7 @@ from effectlog._core import carried
 from effectlog._core.decorators.registry import _tasks
 from support.ghost import Ghost
 from support.on_each_store import asked, reached
+from support.polling import eventually
 
 PREFIX = "zqmarker"
 """Begins every marker."""
@@ -175,8 +176,10 @@ async def _plant(log: EffectLog) -> Planted:
         await asked(run)
         await log.reject(run.id, "pay:2", by=marker("by"), reason=marker("reason"))
         await run.result()
-        while not all(one.state.ended for one in await log.list_runs(correlation_id=CORRELATION_ID)):
-            await asyncio.sleep(0.01)
+        await eventually(
+            lambda: log.list_runs(correlation_id=CORRELATION_ID),
+            lambda runs: all(one.state.ended for one in runs),
+        )
     runs = await log.list_runs(correlation_id=CORRELATION_ID)
     by_once = [one.id for one in runs if one.idempotency_key == marker("once_key")]
     return Planted(run.id, by_once, [one.id for one in runs])

@@ -17,6 +17,7 @@ from effectlog.testing.destinations import CountingDestination
 from support.crash_harness import stop_between_writes
 from support.forked import prepared
 from support.platforms import resume
+from support.polling import eventually
 
 Destinations = dict[Cell, CountingDestination]
 
@@ -98,9 +99,11 @@ async def enqueue(log: EffectLog, form: str, cells: list[Cell]) -> dict[Cell, Ru
 async def _approve(log: EffectLog, runs: list[Run[Any]]) -> None:
     """Let the runs ask, and a person say yes to all of them, before anything happens to their workers."""
     async with log.worker(tasks=[TASKS["approved"]]):
-        async with asyncio.timeout(30):
-            while {(await run.record()).state for run in runs} != {"held"}:
-                await asyncio.sleep(0.02)
+
+        async def run_states():
+            return {(await run.record()).state for run in runs}
+
+        await eventually(run_states, lambda states: states == {"held"}, timeout=30)
     for question in await open_questions(log.run_service.engine):
         await log.approve(question.run_id, question.effect_key, by="ann", question=question.id)
 

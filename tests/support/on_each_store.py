@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -11,6 +10,7 @@ import pytest
 
 from effectlog import EffectLog, QuestionRecord, Run, RunRecord
 from support.new_store import new_store
+from support.polling import eventually
 
 
 @pytest.fixture(params=["sqlite", "postgres"])
@@ -28,21 +28,16 @@ async def log(store: str) -> AsyncIterator[EffectLog]:
 
 async def reached(run: Run[Any], *states: str, timeout: float = 30.0) -> RunRecord:
     """Wait until a run is in one of these states."""
-    async with asyncio.timeout(timeout):
-        while (record := await run.record()).state not in states:
-            await asyncio.sleep(0.01)
-    return record
+    return await eventually(run.record, lambda record: record.state in states, timeout=timeout)
 
 
 async def asked(run: Run[Any], count: int = 1) -> list[QuestionRecord]:
     """Wait until the run is held over so many open questions."""
-    async with asyncio.timeout(30):
-        while True:
-            record = await reached(run, "held")
-            found = [question for question in record.questions if question.open]
-            if len(found) == count:
-                return found
-            await asyncio.sleep(0.01)
+
+    async def open_questions() -> list[QuestionRecord]:
+        return [question for question in (await reached(run, "held")).questions if question.open]
+
+    return await eventually(open_questions, lambda found: len(found) == count, timeout=30)
 
 
 @pytest.fixture(name="reached")

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from effectlog import Destination, EffectLog, Rate, durable_task, effect
 from effectlog.store import commands as c
+from support.polling import eventually
 
 NAME = "../Ann's <b>bank/é?a=1#%2F (live)"
 BANK = Destination("paused bank", rate=Rate(100, per=1, name=NAME))
@@ -24,9 +23,8 @@ async def pays() -> str:
 async def parked(log: EffectLog) -> str:
     """Return the id of a run that a worker has parked, while the bank is paused."""
     run = await log.enqueue(pays)
-    async with log.worker(tasks=[pays]), asyncio.timeout(30):
-        while (await run.record()).state != "waiting":
-            await asyncio.sleep(0.01)
+    async with log.worker(tasks=[pays]):
+        await eventually(run.record, lambda record: record.state == "waiting", timeout=30)
     return run.id
 
 

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import time
 import uuid
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 import asyncpg
@@ -76,15 +76,6 @@ async def psql(url: str) -> AsyncIterator[asyncpg.Connection]:
         with contextlib.suppress(asyncpg.PostgresError, asyncpg.InterfaceError):
             await connection.execute("ROLLBACK")
         connection.terminate()
-
-
-async def until(holds: Callable[[], bool], seconds: float = 10.0) -> float:
-    """Wait for a condition; the seconds it took."""
-    begun = time.monotonic()
-    while not holds():
-        assert time.monotonic() - begun < seconds, "it did not happen in time"
-        await asyncio.sleep(0.005)
-    return time.monotonic() - begun
 
 
 async def gather_errors(calls: Sequence[Any]) -> list[BaseException]:

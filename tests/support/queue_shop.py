@@ -9,12 +9,12 @@ import shlex
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Self, TypeVar
 
 from effectlog import EffectLog, RunRecord
+from support.polling import eventually_sync
 
 T = TypeVar("T")
 PAGE = Path(__file__).parents[2] / "docs" / "keep_your_queue.md"
@@ -33,12 +33,8 @@ def gate(order):
 
 
 def until(look: Callable[[], T | None], patience: float = 40.0) -> T:
-    """Return the first true value of ``look``."""
-    deadline = time.monotonic() + patience
-    while not (seen := look()):
-        assert time.monotonic() < deadline, "it never happened"
-        time.sleep(0.02)
-    return seen
+    """Return the first true value of ``look``. The tests of earlier builds import this name too."""
+    return eventually_sync(look, timeout=patience, interval=0.02)
 
 
 class QueueShop:

@@ -18,6 +18,7 @@ import anyio
 import pytest
 
 from effectlog import QuestionRecord, Retry, Run, Task, current_attempt, durable_task, effect, operation_id
+from support.polling import eventually
 
 Calls = Sequence[Callable[[], Any]]
 
@@ -189,16 +190,13 @@ def makes(way: str, *calls: str) -> tuple[Task[..., Any, Any], str, list[str]]:
 
 
 async def until(what: Callable[[], object]) -> None:
-    async with asyncio.timeout(SOON):
-        while not what():
-            await asyncio.sleep(0.005)
+    await eventually(what, timeout=SOON, interval=0.005)
 
 
 async def questions(run: Run[Any], count: int = 1) -> list[QuestionRecord]:
     """Wait until a person is asked so many questions about a run, whatever its state."""
-    async with asyncio.timeout(SOON):
-        while True:
-            found = [question for question in (await run.record()).questions if question.open]
-            if len(found) == count:
-                return found
-            await asyncio.sleep(0.01)
+
+    async def open_questions() -> list[QuestionRecord]:
+        return [question for question in (await run.record()).questions if question.open]
+
+    return await eventually(open_questions, lambda found: len(found) == count, timeout=SOON)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -14,6 +13,7 @@ import worker_app
 from effectlog import EffectState, Run
 from support import platforms
 from support.forked import prepared
+from support.polling import eventually, eventually_sync
 
 
 @dataclass(frozen=True)
@@ -78,8 +78,11 @@ class Process:
 
 async def completed(run: Run[Any], count: int) -> None:
     """Wait until so many effects of the run are recorded as completed."""
-    while sum(effect.state is EffectState.COMPLETED for effect in (await run.record()).effects) < count:
-        await asyncio.sleep(0.002)
+    await eventually(
+        run.record,
+        lambda record: sum(effect.state is EffectState.COMPLETED for effect in record.effects) >= count,
+        interval=0.002,
+    )
 
 
 class Field:
@@ -113,11 +116,7 @@ class Field:
 
     def wait_for(self, condition: Callable[[list[Request]], bool], timeout: float = 15.0) -> list[Request]:
         """Wait until the requests fulfil a condition."""
-        deadline = time.monotonic() + timeout
-        while not condition(requests := self.requests()):
-            assert time.monotonic() < deadline, f"after {timeout} s there are only {requests}"
-            time.sleep(0.002)
-        return requests
+        return eventually_sync(self.requests, condition, timeout=timeout, interval=0.002)
 
     def end(self) -> None:
         for process in self._processes:

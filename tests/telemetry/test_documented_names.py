@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from support import ROOT
+from support.polling import eventually
 
 from effectlog import (
     Applied,
@@ -233,9 +234,7 @@ async def test_gauges_tell_of_the_whole_store_while_it_is_open(store: str, seen:
         await log.enqueue_many(pinging, [(), ()])
         async with log.worker(tasks=[mailing, dozing]):
             dozes = await log.enqueue(dozing)
-            async with asyncio.timeout(20):
-                while (await dozes.record()).waiting is None:
-                    await asyncio.sleep(0.01)
+            await eventually(dozes.record, lambda record: record.waiting is not None, timeout=20)
             held = await log.enqueue(mailing)
             with pytest.raises(RunHeld):
                 await asyncio.wait_for(held.result(), 20)

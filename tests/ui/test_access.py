@@ -14,6 +14,7 @@ import httpx
 import pytest
 from axe_playwright_python.async_playwright import Axe
 from support.page_shop import finish, fulfil, greet, pay_out, ship
+from support.polling import eventually
 
 from effectlog import EffectLog
 
@@ -155,8 +156,7 @@ async def test_a_question_is_read_by_who_may_neither_approve_nor_see_values(
 ) -> None:
     run = await log.enqueue(pay_out, "DE1", 98_765_432_101)
     async with log.worker():
-        while not (asked := (await run.record()).questions):
-            await asyncio.sleep(0.01)
+        asked = (await eventually(run.record, lambda record: record.questions)).questions
     may = ("approve", asked[0].effect)
     approver = desk(lambda _, action, name: "ann" if (action, name) == may else None)
     link = f"/runs/{run.id}/questions/{asked[0].id}"

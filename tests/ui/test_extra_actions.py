@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from html import unescape
 
@@ -11,6 +10,7 @@ import pytest
 from support.on_each_store import reached
 from support.page_shop import greet
 from support.paused_bank import BANK, NAME, goes_down, parked, pays
+from support.polling import eventually
 from support.terminal import Terminal
 
 from effectlog import ConfigurationError, Retry, RunFailed, RunPurged, current_log, durable_task, effect
@@ -46,9 +46,9 @@ async def paused_by(log) -> str | None:
 
 async def test_a_pause_shows_on_every_page_until_it_is_resumed(log, desk):
     client = desk(extra_actions=BOTH)
-    async with log.worker(tasks=[pays]), asyncio.timeout(30):
-        while not await buttons(client):  # No request was made yet.
-            await asyncio.sleep(0.01)
+    async with log.worker(tasks=[pays]):
+        # No request was made yet.
+        await eventually(lambda: buttons(client), timeout=30)
     assert (await submit(client, (await buttons(client))["Pause"])).status_code == 303
     run_id = await parked(log)
     for path in ("/", "/limits", "/runs", f"/runs/{run_id}"):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections.abc import Awaitable, Callable
 from datetime import datetime
@@ -12,6 +11,7 @@ import httpx
 import pytest
 from starlette.routing import Mount
 from support.page_shop import charge, finish, fulfil, fulfil_many, greet, greet_all, pay_out, ship, thank
+from support.polling import eventually
 
 from effectlog import EffectLog, durable_task, effect
 from effectlog.ui import asgi
@@ -52,8 +52,7 @@ async def test_a_payout_is_approved_as_it_was_read(log: EffectLog, site: str, vi
     purpose = "7 to DE1, agreed with the CFO"
     run = await log.enqueue(pay_out, "DE89", 700, purpose)
     async with log.worker():
-        while (await run.record()).state != "held":
-            await asyncio.sleep(0.02)
+        await eventually(run.record, lambda record: record.state == "held")
         ann, eve = [await visit(site, who) for who in ("ann", "eve")]
         for page in (ann, eve):
             await page.get_by_role("link", name="Answer pay:DE89").click()
@@ -269,8 +268,7 @@ async def test_a_destination_that_asked_for_a_pause_is_named(log: EffectLog, sit
     runs = [await log.enqueue(thank, order) for order in ("E-1", "E-2")]
     async with log.worker():
         for run in runs:
-            while not (await run.record()).attempts:
-                await asyncio.sleep(0.02)
+            await eventually(run.record, lambda record: record.attempts)
         page = await visit(f"{site}limits")
         row = page.get_by_role("row").filter(has_text="mailer")
         assert "paused" in await row.inner_text()

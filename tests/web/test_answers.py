@@ -13,6 +13,7 @@ from fastapi import FastAPI, Header
 from pydantic import BaseModel
 from support.failing_store import FailingStore
 from support.on_each_store import reached, store
+from support.polling import eventually
 from support.proxy import Proxy
 
 from effectlog import (
@@ -269,8 +270,7 @@ async def test_an_effects_own_backoff_goes_on_after_the_409(log: EffectLog, monk
 async def test_a_request_behind_a_concurrency_limit_gives_up(log: EffectLog, monkeypatch) -> None:
     monkeypatch.setattr(request_deadline, "LONGEST_WAIT", 0.1)
     others = asyncio.gather(post("slow", key="a"), post("slow", key="b"))
-    while bank.requests["slow"] < 2:
-        await asyncio.sleep(0.01)
+    await eventually(lambda: bank.requests["slow"] >= 2)
     problem(await post("visa"), 409, "under_way", "1")
     monkeypatch.setattr(request_deadline, "LONGEST_WAIT", 3600)
     problem(await post("visa"), 409, "under_way", "1")
@@ -399,9 +399,12 @@ async def test_a_store_that_is_away_is_a_503_and_nothing_is_sent(postgres_databa
         assert bank.requests == {"visa": 1}
         assert "answered with 503" in caplog.text
         async with proxy.running(httpx.URL(url).port):
-            async with asyncio.timeout(30):
-                while "Retry-After" in (answer := await post("visa")).headers:
-                    await asyncio.sleep(0.05)
+            answer = await eventually(
+                lambda: post("visa"),
+                lambda answer: "Retry-After" not in answer.headers,
+                timeout=30,
+                interval=0.05,
+            )
             assert (answer.status_code, bank.requests) == (200, {"visa": 2})
             await log.close()
     finally:

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from support.executing import executed, outcomes, states
+from support.polling import eventually
 
 from effectlog import EffectLog, EffectLogWarning, Retry, RunFailed, current_attempt, durable_task, effect
 
@@ -239,9 +240,7 @@ async def test_cancelling_interrupts_an_async_effect(log: EffectLog, task: Any) 
     async with log.worker():
         await asyncio.to_thread(entered.wait, 20)
         await run.cancel()
-        async with asyncio.timeout(20):
-            while (record := await run.record()).state != "cancelled":
-                await asyncio.sleep(0.01)
+        record = await eventually(run.record, lambda record: record.state == "cancelled", timeout=20)
     assert outcomes(record) == ["cancelled"]
     assert record.effects[0].in_doubt
     assert calls == ["given up"]
@@ -253,9 +252,7 @@ async def test_cancelling_lets_a_sync_effect_return_and_starts_no_other(log: Eff
         await asyncio.to_thread(entered.wait, 20)
         await run.cancel()
         leave.set()
-        async with asyncio.timeout(20):
-            while (record := await run.record()).state != "cancelled":
-                await asyncio.sleep(0.01)
+        record = await eventually(run.record, lambda record: record.state == "cancelled", timeout=20)
     assert states(record) == {"sync slow": "completed"}
     assert record.effects[0].result == "returned"
     assert calls == []
@@ -301,9 +298,7 @@ async def test_an_error_before_the_cancel_is_noticed_ends_cancelled(log: EffectL
         await asyncio.to_thread(entered.wait, 20)
         await run.cancel()
         leave.set()
-        async with asyncio.timeout(20):
-            while (record := await run.record()).state != "cancelled":
-                await asyncio.sleep(0.01)
+        record = await eventually(run.record, lambda record: record.state == "cancelled", timeout=20)
         assert await after.result(timeout=20) == "late"
     assert outcomes(record) == ["cancelled"]
 
@@ -354,9 +349,11 @@ async def test_cancel_and_completion_race_to_one_terminal_state(log: EffectLog) 
     runs = await log.enqueue_many(cancel_race, [() for _ in range(200)])
     async with log.worker(concurrency=20):
         told = await asyncio.gather(*(run.cancel() for run in runs))
-        async with asyncio.timeout(20):
-            while [record for record in await log.list_runs(limit=500) if record.finished_at is None]:
-                await asyncio.sleep(0.01)
+        await eventually(
+            lambda: log.list_runs(limit=500),
+            lambda runs: not [record for record in runs if record.finished_at is None],
+            timeout=20,
+        )
     records = {record.id: record for record in await log.list_runs(limit=500)}
     for run, state in zip(runs, told, strict=True):
         assert records[run.id].state in ("succeeded", "cancelled")

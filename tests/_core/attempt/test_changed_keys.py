@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 from support.hidden_keys import is_hidden
 from support.on_each_store import asked, log, reached, store
+from support.polling import eventually
 
 from effectlog import EffectLog, RunFailed
 from effectlog._core.decorators.registry import _tasks
@@ -335,8 +336,8 @@ async def test_a_worker_without_the_secret_releases_the_run(store: str, shop: Sh
     async with EffectLog(store) as log, log.worker(), asyncio.timeout(30):
         run = await log.get_run(run_id)
         await run.retry()
-        while not (outcomes := [one.outcome for one in (await run.record()).attempts[1:] if one.outcome]):
-            await asyncio.sleep(0.01)
+        record = await eventually(run.record, lambda record: any(one.outcome for one in record.attempts[1:]))
+        outcomes = [one.outcome for one in record.attempts[1:] if one.outcome]
     assert (outcomes[0], shop.sent) == ("released", [1, 2])
 
 

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.polling import eventually
 
 from effectlog import (
     Destination,
@@ -82,14 +83,12 @@ async def serving(log: EffectLog) -> AsyncIterator[Worker]:
 
 async def ended(run: Run[Any], *expected: str) -> None:
     """Wait until so many attempts of the run have ended, and see that they did so as expected."""
-    async with asyncio.timeout(20):
-        while True:
-            attempts = (await run.record()).attempts
-            outcomes = [str(attempt.outcome) for attempt in attempts if attempt.outcome is not None]
-            if len(outcomes) >= len(expected):
-                assert outcomes == [*expected]
-                return
-            await asyncio.sleep(0.005)
+
+    async def outcomes() -> list[str]:
+        return [str(one.outcome) for one in (await run.record()).attempts if one.outcome is not None]
+
+    found = await eventually(outcomes, lambda found: len(found) >= len(expected), timeout=20, interval=0.005)
+    assert found == [*expected]
 
 
 # --- an effect ended it ------------------------------------------------------------------------
@@ -319,9 +318,7 @@ SHORT = [
 async def test_it_was_ended_from_outside(log: EffectLog, how: str, kind: int) -> None:
     async with serving(log) as worker:
         run = await log.enqueue((SHORT if how == "timed out" else WORK)[kind], Cargo(""))
-        async with asyncio.timeout(20):
-            while not (await run.record()).attempts:
-                await asyncio.sleep(0.005)
+        await eventually(run.record, lambda record: record.attempts, timeout=20, interval=0.005)
         if how == "released":
             await worker.release()
         elif how != "timed out":
@@ -333,9 +330,7 @@ async def test_it_was_ended_from_outside(log: EffectLog, how: str, kind: int) ->
 async def test_the_caller_of_log_run_went_away(log: EffectLog, kind: int) -> None:
     async with leaving_nothing():
         calling = asyncio.create_task(log.run(WORK[kind], Cargo("")))
-        async with asyncio.timeout(20):
-            while not await log.list_runs(state="running"):
-                await asyncio.sleep(0.005)
+        await eventually(lambda: log.list_runs(state="running"), timeout=20, interval=0.005)
         calling.cancel()
         await asyncio.wait({calling})
         del calling

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -13,6 +12,7 @@ from typing import Any
 import pytest
 from support import peers
 from support.bare_store import store
+from support.polling import eventually
 
 from effectlog import Applied, EffectLog, Retry, RunFailed, RunState, durable_task, effect
 from effectlog._base.model import AttemptOutcome
@@ -172,9 +172,8 @@ async def test_a_tasks_next_attempt_comes_no_sooner(store: str) -> None:
         first, second = (await soon.record()).attempts
         assert first.ended_at is not None
         assert (second.started_at - first.ended_at).total_seconds() >= SOON
-        async with asyncio.timeout(20):  # Its thread may be the slower one.
-            while (record := await late.record()).error is None:
-                await asyncio.sleep(0.01)
+        # Its thread may be the slower one.
+        record = await eventually(late.record, lambda record: record.error is not None, timeout=20)
         (only,) = record.attempts
         assert (record.state, only.outcome) == (RunState.PENDING, AttemptOutcome.ERROR)
         assert only.ended_at is not None

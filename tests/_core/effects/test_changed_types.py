@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from support.executing import executed
 from support.own_log import log as own_log
+from support.polling import eventually
 
 from effectlog import (
     Applied,
@@ -94,16 +95,10 @@ def deploy(kind: str, returns: Any, value: Any, *, fails: bool = False) -> Any:
     return pays
 
 
-async def _until(log: EffectLog, run: Run[Any], what: Any) -> RunRecord:
-    while not what(record := await run.record()):
-        await asyncio.sleep(0.01)
-    return record  # type: ignore[no-any-return]
-
-
 async def _fail_once(log: EffectLog, run: Run[Any]) -> None:
     """Let its only attempt fail after the effect, and give it another, for another version of the code."""
     async with log.worker():
-        await _until(log, run, lambda record: record.state.ended)
+        await eventually(run.record, lambda record: record.state.ended)
     await run.retry()
 
 
@@ -111,7 +106,7 @@ async def _run_in_a_script_until_warned(log: EffectLog, run: Run[Any], task: Any
     """The run is given back at least twice, and more often if a busy script never had to wait for it."""
     running = asyncio.ensure_future(log.run(task))
     async with asyncio.timeout(20):
-        await _until(log, run, lambda record: len(_given_back(record)) >= 2 and len(warned) > 0)
+        await eventually(run.record, lambda record: len(_given_back(record)) >= 2 and len(warned) > 0)
     running.cancel()
     await asyncio.wait({running})
 
@@ -139,7 +134,7 @@ async def test_the_run_waits_for_a_declaration_that_fits_and_uses_up_no_attempt(
     await _fail_once(log, run)
     deploy(kind, now, value)
     async with log.worker():
-        record = await _until(log, run, lambda record: len(_given_back(record)) >= 2)
+        record = await eventually(run.record, lambda record: len(_given_back(record)) >= 2)
     given_back = _given_back(record)[0]
     assert given_back.outcome == "released"
     assert re.search(match, given_back.error.message)
@@ -173,11 +168,11 @@ async def test_a_declaration_that_never_was_true_stops_nobody(log: EffectLog, ki
 async def test_what_a_person_supplied_can_be_supplied_again(log: EffectLog) -> None:
     run = await log.enqueue(deploy("sync", object, open, fails=True))  # A function can't be stored.
     async with log.worker():
-        await _until(log, run, lambda record: record.state.ended)
+        await eventually(run.record, lambda record: record.state.ended)
         await log.resolve(run.id, "charge", Applied("ch_1"), by="ann")
         deploy("sync", int, "")
         await run.retry()
-        record = await _until(log, run, lambda record: record.state.ended)
+        record = await eventually(run.record, lambda record: record.state.ended)
         assert "supply the value with 'effectlog resolve" in record.error.message
         assert "the answer of ann was taken back" in record.effects[0].evidence
         with pytest.raises(NotInDoubt):  # It was sent, whatever it returned.

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from support.ghost import Ghost
 from support.on_each_store import reached, store
 from support.own_tasks import own_schedules
+from support.polling import eventually
 
 from effectlog import (
     Applied,
@@ -232,8 +233,7 @@ async def test_a_takeover_without_the_codec_leaves_the_dead_letter_to_an_attempt
         run = await log.enqueue(crashes)
         (await Ghost(log, run).begin(crashes.spec.name, "outage.send", "send")).lapse()
         async with log.worker(), asyncio.timeout(30):
-            while len((await run.record()).attempts) < 3:
-                await asyncio.sleep(0.01)
+            await eventually(run.record, lambda record: len(record.attempts) >= 3)
             codec.is_down = lambda _: False
             await reached(run, "failed")
         assert len(await log.list_runs(task=alarm.spec.name)) == 1
@@ -253,8 +253,7 @@ async def test_a_worker_without_the_key_leaves_the_due_time_to_others(
         run, began = await log.enqueue(secret), time.time()
         codec.is_down = lambda _: True
         async with log.worker(), asyncio.timeout(30):
-            while (await run.record()).error is None:
-                await asyncio.sleep(0.01)
+            await eventually(run.record, lambda record: record.error is not None)
             due, (loop,) = log._runtime.without_codec[secret.spec.name].last_due, log._engine.workers
             assert (await run.record()).due_at.timestamp() >= began + 1
             claims = []
@@ -326,8 +325,8 @@ async def test_a_worker_without_any_codec_makes_no_dead_letter(store: str) -> No
     async with EffectLog(store, codec=Salted()) as log, EffectLog(store) as plain:
         run = await log.enqueue(welcome, "Ada Lovelace")
         async with plain.worker(), asyncio.timeout(30):
-            while not (ended := [one for one in (await run.record()).attempts if one.error]):
-                await asyncio.sleep(0.01)
+            record = await eventually(run.record, lambda record: any(one.error for one in record.attempts))
+            ended = [one for one in record.attempts if one.error]
         assert "--codec" in ended[0].error.message
         async with log.worker():
             assert await run.result(30) == "Ada Lovelace"

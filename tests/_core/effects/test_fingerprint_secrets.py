@@ -5,7 +5,6 @@ Or a key makes calls look different.
 
 from __future__ import annotations
 
-import asyncio
 import json
 import sqlite3
 from contextlib import closing
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.polling import eventually
 
 from effectlog import (
     ConfigurationError,
@@ -156,13 +156,11 @@ async def test_another_secret_is_told_as_such_and_gives_the_run_back(tmp_path: P
     run_id = await unfinished(path, fingerprint_secret="one")
     async with EffectLog(path, fingerprint_secret="two", check_store=False) as log, log.worker():
         run = await log.get_run(run_id)
-        async with asyncio.timeout(10):
-            while not (
-                told := [
-                    a.error for a in (await run.record()).attempts if a.error and "secret" in a.error.message
-                ]
-            ):
-                await asyncio.sleep(0.01)
+
+        async def secret_errors():
+            return [a.error for a in (await run.record()).attempts if a.error and "secret" in a.error.message]
+
+        told = await eventually(secret_errors, timeout=10)
         record = await run.record()
     assert "fingerprint_secret=" in told[0].message
     assert [attempt.outcome for attempt in record.attempts][-1] in {"released", None}

@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 from support.platforms import QUOTE
+from support.polling import eventually
 
 from effectlog import (
     Applied,
@@ -363,9 +364,12 @@ async def test_an_unknown_tag_releases_the_run(tmp_path: Path, where: str) -> No
         run = await log.enqueue(reads, where)
         if where == "signal":
             await run.send("news", "new", by="ann")
-        async with log.worker(), asyncio.timeout(10):
-            while not any(one.outcome == "released" for one in (await run.record()).attempts):
-                await asyncio.sleep(0.01)
+        async with log.worker():
+            await eventually(
+                run.record,
+                lambda record: any(one.outcome == "released" for one in record.attempts),
+                timeout=10,
+            )
         record = await run.record()
     assert record.state == "pending"
     assert "only a process that knows it can resume" in record.attempts[-1].error.message

@@ -9,6 +9,7 @@ import time
 from collections import Counter
 
 import pytest
+from support.polling import eventually
 from support.worker_processes import Field
 from worker_app import poison, quick, slow
 
@@ -47,11 +48,11 @@ async def instant(n: int) -> int:
 
 
 async def _running(log: EffectLog, effects: int = 1) -> None:
-    while True:
-        records = await log.list_runs(state="running")
-        if records and len(records[0].effects) >= effects:
-            return
-        await asyncio.sleep(0.005)
+    await eventually(
+        lambda: log.list_runs(state="running"),
+        lambda runs: runs and len(runs[0].effects) >= effects,
+        interval=0.005,
+    )
 
 
 async def test_a_waiting_run_is_cancelled_at_once(log: EffectLog) -> None:
@@ -227,8 +228,7 @@ async def test_force_cancels_at_once_and_the_owner_stores_nothing_more(
 
     async with log.worker():
         run = await log.enqueue(stubborn)
-        while (await run.record()).state is not RunState.RUNNING:
-            await asyncio.sleep(0.005)
+        await eventually(run.record, lambda record: record.state is RunState.RUNNING, interval=0.005)
         assert await run.cancel(force=True) is RunState.CANCELLED
         with pytest.raises(RunCancelled):
             await run.result(10)

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
+from support.polling import eventually
 
 from effectlog import (
     ConfigurationError,
@@ -143,8 +144,7 @@ async def test_a_chain_that_never_ends_is_stopped(log: EffectLog) -> None:
 
     async with log.worker():
         await log.enqueue(chain, 0)
-        while not (failed := await log.list_runs(state="failed")):
-            await asyncio.sleep(0.01)
+        failed = await eventually(lambda: log.list_runs(state="failed"))
     assert depths == list(range(101))
     assert failed[0].error is not None
     assert "chain of 100 runs" in failed[0].error.message

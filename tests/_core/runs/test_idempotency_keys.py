@@ -7,6 +7,7 @@ import sqlite3
 from contextlib import closing
 
 import pytest
+from support.polling import eventually
 from support.worker_processes import Field, completed
 from worker_app import quick, slow, two
 
@@ -58,8 +59,7 @@ async def test_a_second_enqueue_gets_the_live_run_and_is_told_that_it_is_not_new
     task = lives.with_options(idempotency_key="k")
     async with log.worker():
         first = await log.enqueue(task, "a")
-        while (await first.record()).state is not RunState.RUNNING:
-            await asyncio.sleep(0.005)
+        await eventually(first.record, lambda record: record.state is RunState.RUNNING, interval=0.005)
         second = await log.enqueue(task, "a")
         go_on.set()
         assert (first.created, second.created, first == second) == (True, False, True)

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from support.bare_store import store
+from support.polling import eventually
 
 from effectlog import EffectLog, EffectLogWarning, Run, durable_task
 from effectlog._core.runs import run as unserved
@@ -40,9 +41,7 @@ async def told(run: Run[int]) -> warnings.WarningMessage:
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always", EffectLogWarning)
         waiting = asyncio.ensure_future(waits(run))
-        async with asyncio.timeout(20):
-            while not caught:
-                await asyncio.sleep(0.01)
+        await eventually(lambda: caught, timeout=20)
         waiting.cancel()
         await asyncio.wait({waiting})
     (warning,) = caught
@@ -51,8 +50,7 @@ async def told(run: Run[int]) -> warnings.WarningMessage:
 
 async def reported(log: EffectLog) -> None:
     """Until the worker is there for others as well, as it is long before the 5 seconds are over."""
-    while not await log._engine.read(log._engine.store.workers()):
-        await asyncio.sleep(0.01)
+    await eventually(lambda: log._engine.read(log._engine.store.workers()))
 
 
 async def waits(run: Run[int]) -> int:
@@ -141,8 +139,7 @@ async def test_thousands_that_wait_do_not_all_read_the_store_at_a_time(
         monkeypatch.setattr(log.run_service, "summary", noting)
         runs = await log.enqueue_many(wanted.with_options(delay=3600), [(number,) for number in range(100)])
         waiting = [asyncio.ensure_future(run.result()) for run in runs]
-        while not looked:
-            await asyncio.sleep(0.01)
+        await eventually(lambda: looked)
         await asyncio.sleep(AFTER)  # The others' time has come by now.
         assert len(looked) == 1
         for one in waiting:

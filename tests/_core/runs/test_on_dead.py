@@ -15,6 +15,7 @@ from typing import Any
 import httpx
 import pytest
 from support.bare_store import log
+from support.polling import eventually
 
 from effectlog import EffectLog, EffectLogWarning, Retry, Run, RunFailed, durable_task, effect
 from effectlog._core.features.children.tree import aftermath
@@ -93,8 +94,9 @@ async def dead(log: EffectLog) -> Any:
         async with log.worker():
             with pytest.raises(RunFailed):
                 await run.result(20)
-            while any(not other.state.ended for other in await log.list_runs(values=False)):
-                await asyncio.sleep(0.01)
+            await eventually(
+                lambda: log.list_runs(values=False), lambda runs: all(other.state.ended for other in runs)
+            )
         return run
 
     return make
@@ -131,8 +133,9 @@ async def test_who_retries_learns_that_another_failure_refunds_again(
     async with log.worker():
         with pytest.raises(RunFailed):
             await run.result(20)
-        while any(not other.state.ended for other in await log.list_runs(values=False)):
-            await asyncio.sleep(0.01)
+        await eventually(
+            lambda: log.list_runs(values=False), lambda runs: all(other.state.ended for other in runs)
+        )
     assert len(await log.list_runs(task=gives_back)) == refunds_made
 
 

@@ -12,6 +12,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
+from support.polling import eventually
 from support.worker_processes import Field, completed
 from worker_app import quick, two
 
@@ -100,11 +101,11 @@ async def test_a_purge_that_is_killed_leaves_only_whole_runs(field: Field, log: 
         await asyncio.gather(*(run.result(60) for run in runs))
     purging = field.start("purge", batch=20)
     purging.pipe.send("go")
-    while (
-        len(await log.run_service.engine.read(log.run_service.engine.store.states([r.id for r in runs])))
-        == 300
-    ):
-        await asyncio.sleep(0.001)
+    await eventually(
+        lambda: log.run_service.engine.read(log.run_service.engine.store.states([r.id for r in runs])),
+        lambda states: len(states) != 300,
+        interval=0.001,
+    )
     with suppress(ProcessLookupError):  # It has purged all and exited, if this process stood still.
         purging.kill()
     left = len(await log.list_runs(limit=2000))
@@ -149,8 +150,7 @@ async def _slower_by(field: Field, log: EffectLog, count: int) -> tuple[float, f
     _fill(field.db, count)
     doomed = field.start("purge", batch=500, state="succeeded")
     doomed.pipe.send("go")
-    while _count(field.db) > count - count // 10:
-        await asyncio.sleep(0.01)
+    await eventually(lambda: _count(field.db) <= count - count // 10, timeout=600)
     doomed.kill()
     told: list[int] = []
     async with EffectLog(field.db) as worker, worker.worker():
@@ -199,8 +199,7 @@ async def test_a_worker_with_retention_purges_by_itself(field: Field) -> None:
     async with EffectLog(field.db) as log, log.worker(retention=0.3):
         run = await log.enqueue(quick, "a")
         await run.result(10)
-        while await log.list_runs():
-            await asyncio.sleep(0.02)
+        await eventually(log.list_runs, lambda runs: not runs)
     async with EffectLog(field.db) as log:
         with pytest.raises(ConfigurationError, match="retention"):
             log.worker(retention=0)
@@ -213,16 +212,13 @@ async def test_workers_that_were_killed_are_cleared_away(field: Field, log: Effe
     async def names() -> list[str]:
         return [row.worker for row in await log.run_service.engine.read(store.workers())]
 
-    while await names() != ["doomed"]:
-        await asyncio.sleep(0.01)
+    await eventually(names, lambda found: found == ["doomed"])
     doomed.kill()
     (left_behind,) = field.db.with_name("runs.db-owners").iterdir()
     async with log.worker(name="next"):
-        while await names() != ["next"]:
-            await asyncio.sleep(0.01)
-        async with asyncio.timeout(20):
-            while left_behind.exists():  # A dead worker's file is removed after its row.
-                await asyncio.sleep(0.01)
+        await eventually(names, lambda found: found == ["next"])
+        # A dead worker's file is removed after its row.
+        await eventually(lambda: not left_behind.exists(), timeout=20)
         assert len(list(field.db.with_name("runs.db-owners").iterdir())) == 1
     assert await names() == []
 
@@ -276,7 +272,6 @@ async def test_a_retention_logs_the_dead_letters_that_it_deletes(log: EffectLog,
     runs = await log.enqueue_many(charges_only, [(True,), (False,), (True,)])
     async with log.worker(tasks=[charges_only]):
         await asyncio.gather(*(run.result(30) for run in runs), return_exceptions=True)
-    async with log.worker(tasks=[charges_only], retention=1e-6), asyncio.timeout(30):
-        while "a purge has deleted" not in caplog.text:
-            await asyncio.sleep(0.01)
+    async with log.worker(tasks=[charges_only], retention=1e-6):
+        await eventually(lambda: "a purge has deleted" in caplog.text, timeout=30)
     assert ("has deleted 2 dead letters" in caplog.text, await log.list_runs()) == (True, [])

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from support.bare_store import log
 from support.failing_store import FailingStore
+from support.polling import eventually
 
 from effectlog import EffectLog, Retry, RunCancelled, RunFailed, RunNotFound, StoreError, durable_task
 from effectlog._core.engine import run_ends
@@ -86,8 +87,7 @@ def waiters(log: EffectLog) -> Waiters:
 
 
 async def until(met: Callable[[], object]) -> None:
-    while not met():
-        await asyncio.sleep(0.001)
+    await eventually(met, interval=0.001)
 
 
 @asynccontextmanager

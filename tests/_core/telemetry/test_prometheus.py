@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 import sys
 import time
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from support.polling import eventually
 
 from effectlog import EffectLog, Retry, durable_task, effect
 from effectlog._core import telemetry
@@ -116,8 +116,7 @@ async def test_the_first_dead_letter_is_a_step(
             ("effectlog_resends_total", *charged),
             ("effectlog_runs_failed", ("task", "scraped.fails")),
         }
-        while not begun <= (found := samples(scraped)).keys():
-            await asyncio.sleep(0.01)
+        found = await eventually(lambda: samples(scraped), lambda found: begun <= found.keys())
         assert {found[counter] for counter in begun} == {0}
         assert not [labels for _, *labels in found if "concurrency" in str(labels)]  # No task is called so.
         assert "effectlog.dead_letters" in seen.metrics()

@@ -10,6 +10,7 @@ import time
 import warnings
 
 import pytest
+from support.polling import eventually
 from support.worker_processes import Field
 from worker_app import blocking
 
@@ -148,8 +149,7 @@ async def test_many_blocking_threads_of_the_default_pool_do_not_stop_the_heartbe
 
     async with EffectLog(field.db, lease=KEPT) as log, EffectLog(field.db, lease=KEPT) as peer, log.worker():
         run = await log.enqueue(fills_the_pool)
-        while not (await run.record()).attempts:
-            await asyncio.sleep(0.005)
+        await eventually(run.record, lambda record: record.attempts, interval=0.005)
         async with peer.worker():
             assert await run.result(20) == 1
     async with EffectLog(field.db) as log:

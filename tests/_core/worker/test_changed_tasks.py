@@ -3,7 +3,6 @@ one."""
 
 from __future__ import annotations
 
-import asyncio
 import enum
 from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
@@ -12,6 +11,7 @@ from typing import Any
 
 import pytest
 from support.hidden_keys import is_hidden
+from support.polling import eventually
 
 from effectlog import EffectLog, EffectLogWarning, Retry, Run, RunFailed, RunState, durable_task, effect
 from effectlog._core.decorators.registry import _tasks
@@ -109,9 +109,11 @@ async def timed_log(tmp_path: Path, movable_clock: Any) -> Any:
 
 
 async def released(run: Run[Any], times: int) -> None:
-    async with asyncio.timeout(30):
-        while [one.outcome for one in (await run.record()).attempts] != ["released"] * times:
-            await asyncio.sleep(0.01)
+    await eventually(
+        run.record,
+        lambda record: [one.outcome for one in record.attempts] == ["released"] * times,
+        timeout=30,
+    )
 
 
 class Speed(enum.Enum):
@@ -209,8 +211,7 @@ async def _redeployed(log: EffectLog, deploy: Any, before: Any, after: Any) -> R
     task = deploy(before, retry=Retry(delay=0.2, jitter=0.0))
     async with log.worker():
         run: Run[Any] = await log.enqueue(task)
-        while (await run.record()).error is None:
-            await asyncio.sleep(0.005)
+        await eventually(run.record, lambda record: record.error is not None, interval=0.005)
         deploy(after)
         await run.result(10)
     return run

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from support.polling import eventually
 from support.worker_processes import Field, Process
 from worker_app import delivers, pays, pays_and_blocks, pays_on_a_thread
 
@@ -62,8 +63,9 @@ async def time_is_up(field: Field) -> None:
 
 async def marked(log: EffectLog, run: Run[Any]) -> None:
     """The store has it as being released."""
-    while not (await log.run_service.summary(run.id)).row.releasing:
-        await asyncio.sleep(0.005)
+    await eventually(
+        lambda: log.run_service.summary(run.id), lambda summary: summary.row.releasing, interval=0.005
+    )
 
 
 def receipts(field: Field) -> list[str]:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.polling import eventually, eventually_sync
 from support.worker_processes import Field
 from worker_app import idle, idle_on_a_thread, slow
 
@@ -40,8 +41,7 @@ async def sleeps(seconds: float) -> None:
 
 
 async def executed(run: Run[Any]) -> None:
-    while (await run.record()).state is not RunState.RUNNING:
-        await asyncio.sleep(0.005)
+    await eventually(run.record, lambda record: record.state is RunState.RUNNING, interval=0.005)
 
 
 async def released(run: Run[Any]) -> RunRecord:
@@ -110,8 +110,7 @@ def test_leaving_a_block_without_a_loop_has_the_same_limit(tmp_path: Path) -> No
     with EffectLog(tmp_path / "runs.db") as log:
         with log.sync.worker(drain=0.05):
             run = log.sync.enqueue(sleeps, 60.0)
-            while run.record().state is not RunState.RUNNING:
-                time.sleep(0.005)
+            eventually_sync(lambda: run.record().state is RunState.RUNNING, interval=0.005)
         assert [attempt.outcome for attempt in run.record().attempts] == [AttemptOutcome.RELEASED]
 
 

@@ -8,6 +8,7 @@ from collections import Counter
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from support.polling import eventually
 from support.worker_processes import Field
 from worker_app import bare, limited, note, quick, slow
 
@@ -97,8 +98,7 @@ async def test_a_restart_neither_loses_nor_hurries_a_retry(field: Field) -> None
         async with log.worker():
             run = await log.enqueue(fails_once, "a")
             field.file.touch()
-            while (await run.record()).error is None:
-                await asyncio.sleep(0.005)
+            await eventually(run.record, lambda record: record.error is not None, interval=0.005)
         record = await run.record()
         assert record.state is RunState.PENDING
     async with EffectLog(field.db) as log, log.worker():
@@ -124,8 +124,7 @@ async def test_a_killed_call_that_waited_goes_on_waiting_for_the_stored_time(
 ) -> None:
     begun = time.monotonic()
     waiting = field.start("inline", task="quick", key="k", delay=0.9, args=["a"])
-    while not (records := await log.list_runs()):
-        await asyncio.sleep(0.005)
+    records = await eventually(log.list_runs, interval=0.005)
     waiting.kill()
     again = field.start("inline", task="quick", key="k", delay=delay, args=["a"])
     assert again.pipe.poll(10)
@@ -140,8 +139,7 @@ async def test_a_killed_call_that_waited_goes_on_waiting_for_the_stored_time(
 async def test_a_killed_call_does_not_hurry_a_retry(field: Field, log: EffectLog) -> None:
     """``failing`` pauses for a second between its two attempts."""
     doomed = field.start("inline", task="failing", key="k", args=["a"])
-    while not (records := await log.list_runs()) or records[0].error is None:
-        await asyncio.sleep(0.005)
+    await eventually(log.list_runs, lambda records: records and records[0].error is not None, interval=0.005)
     doomed.kill()
     field.start("inline", task="failing", key="k", args=["a"])
     first, second = field.wait_for(lambda all_: len(all_) == 2)
@@ -161,8 +159,7 @@ async def test_no_peer_runs_a_retry_before_its_due_time(field: Field, movable_cl
     async with one, two, one.worker(), two.worker():
         runs = await one.enqueue_many(fails_first, [(str(n),) for n in range(100)])
         for run in runs:
-            while (await run.record()).error is None:
-                await asyncio.sleep(0.01)
+            await eventually(run.record, lambda record: record.error is not None)
         movable_clock.advance(4.99)
         # A claim takes the longest overdue first, so it would take the retries along with this run.
         last = await two.enqueue(bare.with_options(delay=0.009), "last")

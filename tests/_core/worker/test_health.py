@@ -21,6 +21,7 @@ from typing import Any
 import health_app
 import pytest
 from support import APPS
+from support.polling import eventually_sync
 from support.postgres_server import Server, free_port
 from support.terminal import Terminal
 
@@ -54,12 +55,12 @@ class Probes:
 
     def until_ready_is(self, status: int) -> None:
         """Wait for it, and see at each look that the worker counts as live."""
-        until = time.monotonic() + SOON
-        while self.ready() != status:
+
+        def has_status(ready: int) -> bool:
             assert self.live() == 200
-            assert time.monotonic() < until, self.get("/ready")
-            time.sleep(0.05)
-        assert self.live() == 200
+            return ready == status
+
+        eventually_sync(self.ready, has_status, timeout=SOON, interval=0.05)
 
 
 @pytest.fixture

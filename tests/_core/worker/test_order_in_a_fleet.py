@@ -17,6 +17,7 @@ import order_worker
 import pytest
 from support.forked import prepared
 from support.on_each_store import log, reached, store
+from support.polling import eventually
 from support.released_builds import THIRD, environment_of
 
 from effectlog import EffectLog, Run
@@ -57,10 +58,12 @@ class Fleet:
         writer.close()
 
     async def until(self, holds: Callable[[], object]) -> None:
-        async with asyncio.timeout(PATIENCE):
-            while not holds():
-                assert all(process.is_alive() for process in self.processes)
-                await asyncio.sleep(0.002)
+        def holds_while_all_live() -> object:
+            found = holds()
+            assert found or all(process.is_alive() for process in self.processes)
+            return found
+
+        await eventually(holds_while_all_live, timeout=PATIENCE, interval=0.002)
 
     async def enqueue(
         self, task: str, *who: str, times: int = 1, gated: bool = True, mails: bool = False
@@ -143,8 +146,12 @@ async def test_an_urgent_request_passes_a_parked_and_a_pending_backlog(
     await fleet.enqueue("bulk", "bulk", times=parked, gated=False, mails=True)
     await fleet.start(30)
     fleet.open()
-    while await log.list_runs(state="pending", limit=1, values=False):
-        await asyncio.sleep(0.1)
+    await eventually(
+        lambda: log.list_runs(state="pending", limit=1, values=False),
+        lambda runs: not runs,
+        timeout=600,
+        interval=0.1,
+    )
     passed = [await fleet.requests_before("behind-parked")]
 
     fleet.is_open = False

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
 from support.ghost import paused
 from support.on_each_store import log
+from support.polling import eventually
 
 from effectlog import ConfigurationError, EffectLog, Retry, RunFailed, current_log, durable_task, effect
 from effectlog._core.features.undo.task import PREFIX
@@ -55,9 +55,11 @@ async def parent() -> None:
 
 async def workers_of(log: EffectLog, task: str) -> set[str]:
     """Wait until the task's one run has ended, and return the workers of its attempts."""
-    async with asyncio.timeout(30):
-        while not (runs := [run for run in await log.list_runs() if run.task == task and run.state.ended]):
-            await asyncio.sleep(0.01)
+
+    async def ended_runs():
+        return [run for run in await log.list_runs() if run.task == task and run.state.ended]
+
+    runs = await eventually(ended_runs, timeout=30)
     return {attempt.worker for attempt in runs[0].attempts}
 
 
@@ -121,8 +123,7 @@ async def test_a_takeover_by_another_queue_keeps_the_crash_limit_and_on_dead(log
     run = await log.enqueue(bulk)
     await paused(log, run, task=bulk.spec.name, effect="queues.send")
     async with log.worker(queues="mail", name="m"):
-        while (await run.record()).state == "running":
-            await asyncio.sleep(0.01)
+        await eventually(run.record, lambda record: record.state != "running")
         async with log.worker(queues="bulk"):
             with pytest.raises(RunFailed):
                 await run.result(30)

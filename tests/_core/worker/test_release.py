@@ -21,6 +21,7 @@ import pytest
 from support import platforms
 from support.executing import outcomes, states
 from support.failing_store import FailingStore
+from support.polling import eventually
 
 from effectlog import (
     Applied,
@@ -276,8 +277,7 @@ async def test_a_wait_beside_a_request_goes_on_where_it_was(log: EffectLog) -> N
     assert states(record) == {"pay": "completed"}
     async with log.worker():
         run = await log.get_run(record.id)
-        while (waits := await run.record()).state is not RunState.WAITING:
-            await asyncio.sleep(0.002)
+        waits = await eventually(run.record, lambda waits: waits.state is RunState.WAITING, interval=0.002)
     assert outcomes(waits) == ["released", "waited"]
     assert waits.marks == record.marks
     assert waits.effects[0].requests == 1
@@ -459,9 +459,7 @@ async def test_a_release_until_later_lets_go_of_the_lock_that_a_request_needs(
     both = beside_one_that_needs_its_lock(is_in_flight_already)
     async with log.worker(tasks=[both]):
         run = await log.enqueue(both)
-        async with asyncio.timeout(SOON):
-            while not any(outcomes(await run.record())):
-                await asyncio.sleep(0.01)
+        await eventually(run.record, lambda record: any(outcomes(record)), timeout=SOON)
     assert outcomes(await run.record()) == ["released"]
 
 
@@ -481,9 +479,7 @@ async def asks_with_a_time_limit() -> str:
 async def test_a_time_limit_around_a_question_takes_no_other_way(log: EffectLog) -> None:
     async with log.worker(tasks=[asks_with_a_time_limit]):
         run = await log.enqueue(asks_with_a_time_limit)
-        async with asyncio.timeout(SOON):
-            while not await log.list_questions():
-                await asyncio.sleep(0.01)
+        await eventually(log.list_questions, timeout=SOON)
         await asyncio.sleep(0.4)  # The time limit passes while the payment is under way.
         time_is_up.set()
         with pytest.raises(RunHeld):
@@ -630,8 +626,7 @@ async def test_the_log_names_what_is_awaited(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def read(_: Run[Any]) -> None:
-        while caplog.text.count("still awaits requests") < 2:
-            await asyncio.sleep(0.002)
+        await eventually(lambda: caplog.text.count("still awaits requests") >= 2, interval=0.002)
         answered.set()
 
     monkeypatch.setattr(shutdown, "LOG_INTERVAL", 0.05)
@@ -644,8 +639,7 @@ async def test_the_log_names_what_a_worker_without_a_limit_finishes(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def read() -> None:
-        while "for as long as they take" not in caplog.text:
-            await asyncio.sleep(0.002)
+        await eventually(lambda: "for as long as they take" in caplog.text, interval=0.002)
         answered.set()
 
     caplog.set_level(logging.INFO, "effectlog")
@@ -668,8 +662,7 @@ async def test_a_store_that_is_away_gets_the_outcome_when_it_is_back(
     async def comes_back(_: Run[Any]) -> None:
         answered.set()
         refused = store.refused
-        while store.refused < refused + 2:
-            await asyncio.sleep(0.002)
+        await eventually(lambda: store.refused >= refused + 2, interval=0.002)
         store.fail = lambda _: None
 
     async with EffectLog(store) as log:
@@ -738,8 +731,7 @@ async def test_one_overdue_request_does_not_end_the_wait_for_another(
         warnings.simplefilter("ignore", EffectLogWarning)  # About the overrun.
         async with EffectLog(tmp_path / "runs.db") as log, log.worker(tasks=[first, second]) as worker:
             _, run = await log.enqueue(first), await log.enqueue(second)
-            while len(calls) < 2:
-                await asyncio.sleep(0.005)
+            await eventually(lambda: len(calls) >= 2, interval=0.005)
             try:
                 await worker.drain(0.02)
             finally:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from support.bare_store import store
+from support.polling import eventually
 from support.worker_processes import Field
 
 from effectlog import (
@@ -187,8 +188,7 @@ async def test_a_live_owner_is_not_robbed_unless_forced(log: EffectLog) -> None:
 
     async with log.worker():
         run = await log.enqueue(long)
-        while not begun:
-            await asyncio.sleep(0.005)
+        await eventually(lambda: begun, interval=0.005)
         with pytest.raises(ActionRefused, match="live owner"):
             await run.retry()
         assert (await run.record()).state is RunState.RUNNING
@@ -212,8 +212,7 @@ async def test_every_dead_letter_makes_one_follow_up(field: Field, log: EffectLo
         await asyncio.gather(*(run.result(30) for run in runs), return_exceptions=True)
         # A second end of the same run is a second dead letter.
         await runs[0].retry()
-        while len(told) < 101:
-            await asyncio.sleep(0.01)
+        await eventually(lambda: len(told) >= 101)
     assert len(told) == 101
     assert sorted(set(told)) == sorted((run.id, f"RuntimeError: end of {n}") for n, run in enumerate(runs))
     (child,) = [
@@ -292,7 +291,6 @@ async def test_the_next_attempt_waits_as_long_as_the_destination_asks(log: Effec
 
     async with log.worker():
         run = await log.enqueue(asks)
-        while (record := await run.record()).error is None:
-            await asyncio.sleep(0.01)
+        record = await eventually(run.record, lambda record: record.error is not None)
     assert (record.state, len(record.attempts)) == ("pending", 1)
     assert (record.due_at - record.attempts[0].ended_at).total_seconds() >= 600

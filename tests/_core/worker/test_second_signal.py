@@ -3,7 +3,6 @@ one that crashed."""
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
 import signal
@@ -15,6 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support.polling import eventually, eventually_sync
 
 from effectlog import EffectLog
 
@@ -112,8 +112,7 @@ def test_a_thread_that_a_task_has_left_keeps_no_worker_that_was_told_twice(tmp_p
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as process:
         _expect(process, "at work")
         process.send_signal(signal.SIGTERM)
-        while (tmp_path / "runs.db-wal").exists():
-            time.sleep(0.01)
+        eventually_sync(lambda: not (tmp_path / "runs.db-wal").exists())
         time.sleep(0.1)  # Closed, and back in the command.
         process.send_signal(signal.SIGTERM)
         assert process.wait(20) in (0, 128 + signal.SIGTERM)
@@ -128,6 +127,6 @@ async def test_a_closed_log_has_let_the_signals_go(tmp_path: Path) -> None:
                 "it would end the process that closes"
             )
     assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
-    async with asyncio.timeout(10):
-        while any(thread.name == "effectlog-signals" for thread in threading.enumerate()):
-            await asyncio.sleep(0.01)
+    await eventually(
+        lambda: not any(thread.name == "effectlog-signals" for thread in threading.enumerate()), timeout=10
+    )

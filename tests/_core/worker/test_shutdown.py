@@ -12,6 +12,7 @@ import threading
 import time
 
 import pytest
+from support.polling import eventually
 from support.worker_processes import Field, completed
 from worker_app import blocking, threaded, two
 
@@ -88,8 +89,7 @@ async def test_the_second_signal_gives_back_and_a_peer_goes_on_within_a_tenth_of
     second = leaving.signal(signal.SIGTERM)
     assert leaving.wait() == 0
     assert time.monotonic() - second < SOON
-    while len((record := await run.record()).attempts) < 2:
-        await asyncio.sleep(0.005)
+    record = await eventually(run.record, lambda record: len(record.attempts) >= 2, interval=0.005)
     released, next_one = record.attempts
     assert released.outcome is AttemptOutcome.RELEASED
     assert released.ended_at is not None
@@ -198,8 +198,7 @@ async def test_leaving_by_an_exception_gives_back_and_uses_no_attempt(field: Fie
     with pytest.raises(RuntimeError, match="leave"):
         async with log.worker():
             run = await log.enqueue(naps, 30.0)
-            while (await run.record()).state is not RunState.RUNNING:
-                await asyncio.sleep(0.005)
+            await eventually(run.record, lambda record: record.state is RunState.RUNNING, interval=0.005)
             raise RuntimeError("leave")
     record = await run.record()
     assert (record.state, record.attempts[0].outcome) == (RunState.PENDING, AttemptOutcome.RELEASED)
@@ -211,8 +210,7 @@ async def test_a_drain_with_a_limit_gives_back_what_takes_longer(log: EffectLog)
     await worker.__aenter__()
     short = await log.enqueue(naps, 0.05)
     long = await log.enqueue(naps, 30.0)
-    while (await long.record()).state is not RunState.RUNNING:
-        await asyncio.sleep(0.005)
+    await eventually(long.record, lambda record: record.state is RunState.RUNNING, interval=0.005)
     assert not await worker.drain(0.5)
     assert (await short.record()).state is RunState.SUCCEEDED
     assert (await long.record()).state is RunState.PENDING
@@ -222,8 +220,7 @@ async def test_a_drain_that_is_cancelled_gives_back(log: EffectLog) -> None:
     worker = log.worker()
     await worker.__aenter__()
     run = await log.enqueue(naps, 30.0)
-    while (await run.record()).state is not RunState.RUNNING:
-        await asyncio.sleep(0.005)
+    await eventually(run.record, lambda record: record.state is RunState.RUNNING, interval=0.005)
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.1):
             await worker.drain()
@@ -257,8 +254,7 @@ async def test_an_inline_run_that_is_cancelled_at_any_moment_is_given_back(
 async def test_an_inline_run_is_resumed_by_the_next_call_with_its_key(field: Field, log: EffectLog) -> None:
     task = two.with_options(idempotency_key="k")
     calling = asyncio.ensure_future(log.run(task, "a", 1.0))
-    while not field.requests():
-        await asyncio.sleep(0.005)
+    await eventually(field.requests, interval=0.005)
     calling.cancel()
     with pytest.raises(asyncio.CancelledError):
         await calling

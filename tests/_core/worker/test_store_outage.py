@@ -8,6 +8,7 @@ import sqlite3
 import time
 
 import pytest
+from support.polling import eventually
 from support.worker_processes import Field
 from worker_app import quick
 
@@ -34,8 +35,7 @@ async def test_a_store_that_is_away_for_half_a_lease_costs_nothing(field: Field)
     async with EffectLog(field.db, lease=2.0) as log, EffectLog(field.db, lease=2.0) as peer:
         async with log.worker():
             run = await log.enqueue(nap, 3.0)
-            while (await run.record()).state is not RunState.RUNNING:
-                await asyncio.sleep(0.005)
+            await eventually(run.record, lambda record: record.state is RunState.RUNNING, interval=0.005)
             async with peer.worker():
                 blocker = _blocker(field)
                 await asyncio.sleep(1.0)
@@ -49,8 +49,9 @@ async def test_a_worker_that_cannot_claim_is_alive_and_says_so(field: Field, log
     store = engine.store
     async with EffectLog(field.db) as working, working.worker(name="w"):
         await (await working.enqueue(quick, "a")).result(10)
-        while not (rows := await engine.read(store.workers())) or rows[0].claimed_at is None:
-            await asyncio.sleep(0.02)
+        rows = await eventually(
+            lambda: engine.read(store.workers()), lambda rows: rows and rows[0].claimed_at is not None
+        )
         blocker = _blocker(field)
         # It is alive by the operating system's word, though it can't write a word itself.
         assert await engine.read(store.liveness.dead(frozenset({rows[0].owner}))) == frozenset()
@@ -96,8 +97,7 @@ async def test_lateness_is_never_recorded_as_failure(field: Field) -> None:
     async with EffectLog(field.db, lease=lease) as log, EffectLog(field.db, lease=lease) as peer:
         async with log.worker():
             run = await log.enqueue(nap.with_options(delay=0.0), 5 * lease)
-            while (await run.record()).state is not RunState.RUNNING:
-                await asyncio.sleep(0.005)
+            await eventually(run.record, lambda record: record.state is RunState.RUNNING, interval=0.005)
             async with peer.worker():
                 assert await run.result(20) == "slept"
         record = await run.record()

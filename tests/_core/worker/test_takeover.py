@@ -20,6 +20,7 @@ from typing import Any
 import held_worker
 import pytest
 from support.forked import prepared
+from support.polling import eventually
 from support.worker_processes import Field, Process, completed
 from worker_app import once, quick, slow, stays_once, two
 
@@ -91,16 +92,17 @@ async def test_a_killed_worker_is_forgotten_after_a_takeover_that_ends_late(
         await (await log.enqueue(quick, "b")).result()
         await asyncio.to_thread(doomed.kill)
         assert await run.result() == "a:2"
-        while [row.pid for row in await engine.read(engine.store.workers())] != [os.getpid()]:
-            await asyncio.sleep(0.01)
+        await eventually(
+            lambda: engine.read(engine.store.workers()),
+            lambda workers: [row.pid for row in workers] == [os.getpid()],
+        )
 
 
 async def test_a_worker_that_claims_and_dies_during_a_cleanup_is_still_known_to_be_dead(
     field: Field, log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine, doomed = log.run_service.engine, field.worker()
-    while not await engine.read(engine.store.workers()):
-        await asyncio.sleep(0.01)
+    await eventually(lambda: engine.read(engine.store.workers()))
     asks, killed, cleaned = threading.Event(), threading.Event(), asyncio.Event()
     dead, claim_round = engine.store.liveness.dead, ClaimLoop._round
 
@@ -179,14 +181,16 @@ async def test_an_interrupted_run_of_a_task_for_one_attempt_is_not_executed_agai
     run = await log.enqueue(once, "a", 5.0)
     field.wait_for(lambda all_: len(all_) == 1)
     doomed.kill()
-    while (await run.record()).state is RunState.RUNNING:
-        await asyncio.sleep(0.01)
+    await eventually(run.record, lambda record: record.state is not RunState.RUNNING)
     # Whoever took it over need not have known the task; who does must not execute it.
     bystander.kill()
     field.worker()
-    while not (record := await run.record()).dead_letter:
-        assert record.state in (RunState.PENDING, RunState.RUNNING)
-        await asyncio.sleep(0.01)
+
+    def is_dead_letter(record) -> bool:
+        assert record.dead_letter or record.state in (RunState.PENDING, RunState.RUNNING)
+        return record.dead_letter
+
+    record = await eventually(run.record, is_dead_letter)
     assert record.error is not None
     assert "worker lost" in record.error.message
     assert field.whats() == ["a"]

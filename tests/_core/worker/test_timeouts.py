@@ -6,6 +6,7 @@ import asyncio
 import time
 
 import pytest
+from support.polling import eventually
 from support.worker_processes import Field
 
 from effectlog import (
@@ -166,11 +167,9 @@ async def test_a_lease_that_cannot_be_renewed_starts_no_effect_that_may_outlast_
 
     async with EffectLog(field.db, lease=0.9) as log, log.worker() as worker:
         await log.enqueue(cannot_renew)
-        while True:
-            records = await log.list_runs()
-            if records[0].attempts and records[0].attempts[0].outcome is not None:
-                break
-            await asyncio.sleep(0.02)
+        records = await eventually(
+            log.list_runs, lambda runs: runs[0].attempts and runs[0].attempts[0].outcome is not None
+        )
         assert sent == []
         assert records[0].effects == ()
         await worker.release()

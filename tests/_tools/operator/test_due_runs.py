@@ -6,6 +6,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from support.polling import eventually
 
 from effectlog import EffectLog, Task, durable_task
 from effectlog._tools.operator.run_notes import notes_about
@@ -53,15 +54,15 @@ async def test_it_is_said_which_place_it_waits_for(store_url: str, task: Task[[s
     places, expected = WAITS[task]
     async with EffectLog(store_url) as log, log.worker(concurrency=places, tasks=[task]):
         first = await log.enqueue(task, "Ada")
-        while (await first.record()).state != "running":
-            await asyncio.sleep(0.01)
+        await eventually(first.record, lambda record: record.state == "running")
         second = await log.enqueue(task, "Ada")
         summary = await log.run_service.summary(second.id)
-        async with asyncio.timeout(20):
-            while (
-                found := (await notes_about(log.run_service, [summary])).about(summary)
-            ) == "no worker is alive":
-                await asyncio.sleep(0.01)  # It has not reported itself yet.
+
+        async def note():
+            return (await notes_about(log.run_service, [summary])).about(summary)
+
+        # The worker may not have reported itself yet.
+        found = await eventually(note, lambda found: found != "no worker is alive", timeout=20)
         assert found == expected.format(first.id)
         gates[-1].set()
         await second.result(20)

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 from support.on_each_store import log, reached, store
+from support.polling import eventually
 from support.released_builds import SECOND, THIRD, environment_of
 
 from effectlog import EffectLog, EffectLogWarning, Run, durable_task, sleep
@@ -59,9 +60,11 @@ async def working(log: EffectLog, slots: int, *queues: str) -> AsyncIterator[Non
     gates.append(gate := asyncio.Event())
     async with log.worker(tasks=TASKS, concurrency=slots, queues=queues or None) as worker:
         try:
-            async with asyncio.timeout(30):
-                while worker.name not in [one.name for one in await workers_of(log.run_service)]:
-                    await asyncio.sleep(0.01)
+            await eventually(
+                lambda: workers_of(log.run_service),
+                lambda workers: worker.name in [one.name for one in workers],
+                timeout=30,
+            )
             yield
         finally:
             gate.set()

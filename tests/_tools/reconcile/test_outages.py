@@ -2,7 +2,6 @@
 can tell what to do: some are paid twice, others never."""
 
 import json
-import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,6 +15,7 @@ from bank_app import settle_account, settle_card
 from support import APPS
 from support.bank import Bank, open_bank
 from support.earlier import let_pass
+from support.polling import eventually_sync
 from support.terminal import Terminal
 
 
@@ -52,11 +52,13 @@ class Desk:
 
     def wait_for(self, **expected: int) -> None:
         """Wait until the runs are in these states."""
-        deadline = time.monotonic() + 20 + self.invoices
         with self.shell.log() as log:
-            while (found := Counter(str(run.state) for run in log.sync.list_runs(limit=1000))) != expected:
-                assert time.monotonic() < deadline, found
-                time.sleep(0.1)
+            eventually_sync(
+                lambda: Counter(str(run.state) for run in log.sync.list_runs(limit=1000)),
+                lambda found: found == expected,
+                timeout=20 + self.invoices,
+                interval=0.1,
+            )
 
 
 @pytest.mark.slow

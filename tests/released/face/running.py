@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import json
 import logging
-import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 from prometheus_client.parser import text_string_to_metric_families
+from support.polling import eventually_sync
 from support.postgres_server import free_port
 from support.telemetry_seen import Seen
 from support.terminal import Terminal
@@ -51,15 +51,10 @@ def at_work(folder: Path) -> dict[str, Any]:
 def settled(log: EffectLog, order: str) -> dict[str, str]:
     """Make a run of each task, and return their ids once each has come as far as it does by itself."""
     runs = {name: log.sync.enqueue(task, f"{order} {name}") for name, task in shop.TASKS.items()}
-    await_(lambda: not {"pending", "running"} & {str(run.record().state) for run in runs.values()})
+    eventually_sync(
+        lambda: not {"pending", "running"} & {str(run.record().state) for run in runs.values()}, timeout=60
+    )
     return {name: run.id for name, run in runs.items()}
-
-
-def await_(true: Callable[[], bool]) -> None:
-    until = time.monotonic() + 60
-    while not true():
-        assert time.monotonic() < until
-        time.sleep(0.02)
 
 
 def listed(names: dict[str, set[str]]) -> dict[str, list[str]]:
@@ -86,7 +81,7 @@ def observed(log: EffectLog, terminal: Terminal) -> dict[str, Any]:
     hung = log.sync.enqueue(shop.hang, "hung")
     with terminal.start("worker", SHOP, env={"FACE_HANGS": "1"}) as killed:
         try:
-            await_(lambda: bool(hung.record().effects))
+            eventually_sync(lambda: bool(hung.record().effects), timeout=60)
         finally:
             killed.kill()
 

@@ -11,7 +11,6 @@ import os
 import sqlite3
 import subprocess
 import sys
-import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -20,6 +19,7 @@ from typing import Any
 
 import psycopg
 import pytest
+from support.polling import eventually_sync
 from support.released_builds import SECOND, THIRD, environment_of
 
 from effectlog import EffectLog, RunRecord
@@ -81,11 +81,11 @@ class Agency:
         return self.log.get_run(run_id).record()
 
     def reach(self, state: str, *run_ids: str) -> None:
-        begun = time.monotonic()
-        for run_id in run_ids:
-            while (record := self.record(run_id)).state != state:
-                assert time.monotonic() - begun < PATIENCE, record
-                time.sleep(0.01)
+        eventually_sync(
+            lambda: [self.record(run_id) for run_id in run_ids],
+            lambda records: all(record.state == state for record in records),
+            timeout=PATIENCE,
+        )
 
     def go(self, *run_ids: str) -> None:
         for run_id in run_ids:

@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import importlib
 import sys
-import time
 from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.polling import eventually_sync
 from support.postgres_server import copied_database
 from support.released_stores import FOLDER, SAMPLES, contents, differences, expected, requests, restored
 from support.terminal import Terminal
@@ -262,8 +262,11 @@ def bring_to_their_ends(log: SyncLog, store: str, run_ids: Any) -> None:
         decide(log, unfinished)
         asyncio.run(place.let_time_pass(YEARS))
         with log.worker():
-            while any(is_at_work(run) for run in log.list_runs(limit=10_000)):
-                time.sleep(0.05)
+            eventually_sync(
+                lambda: not any(is_at_work(run) for run in log.list_runs(limit=10_000)),
+                timeout=600,
+                interval=0.05,
+            )
 
 
 def is_at_work(run: RunSummary) -> bool:

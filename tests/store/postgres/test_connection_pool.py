@@ -8,7 +8,8 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 import pytest
-from support.postgres_commands import create, do, new_run, psql, running, start, until
+from support.polling import eventually
+from support.postgres_commands import create, do, new_run, psql, running, start
 
 from effectlog._base.model import RunState
 from effectlog.errors import StoreClosed, StoreError, StoreTrouble
@@ -38,7 +39,8 @@ async def test_a_storm_of_cancellations(open_store: OpenStore, postgres_url: str
     for _ in range(20):
         await asyncio.gather(*(one(number) for number in range(20)))
     await store._shield.settle(40)
-    await until(lambda: store._users.lent == 0 and 1 <= store._users.idle <= 3, 40)  # News may be under way.
+    # News may be under way.
+    await eventually(lambda: store._users.lent == 0 and 1 <= store._users.idle <= 3, timeout=40)
     together = await asyncio.gather(*(do(store, create(new_run("after"))) for _ in range(30)))
     assert all(outcome.created for outcome in together)
     stored = await store.find(RunFilter(task="storm", limit=1000))
@@ -100,8 +102,10 @@ async def test_who_was_alive_in_a_closed_store_is_not_alive_in_it_again(
     await store.close()
     await store.open()
     async with psql(postgres_url) as server:  # It frees the locks of a closed session in its own time.
-        while await server.fetchval("SELECT count(*) FROM pg_locks WHERE pid = $1", pid):
-            await asyncio.sleep(0.01)
+        await eventually(
+            lambda: server.fetchval("SELECT count(*) FROM pg_locks WHERE pid = $1", pid),
+            lambda count: not count,
+        )
     store._session.start()
     assert await store._session.wait_up(5)
     assert isinstance(await do(other, c.CancelRun(fence.run_id)), c.RunMoved)
@@ -135,8 +139,7 @@ async def test_a_statement_that_the_server_cancels_is_tried_again(
             "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname "
             "= current_database() AND application_name LIKE 'effectlog%'"
         )
-        while not await operator.fetch(waiting):
-            await asyncio.sleep(0.01)
+        await eventually(lambda: operator.fetch(waiting))
         await somebody.execute("ROLLBACK")
     assert isinstance(await starting, c.EffectStored)
 

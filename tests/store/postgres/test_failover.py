@@ -5,11 +5,11 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import time
 from typing import Any
 
 import asyncpg
 import pytest
+from support.polling import eventually
 from support.postgres_commands import create, do, finish, new_run, running, start
 from support.postgres_server import Server
 
@@ -25,10 +25,10 @@ async def _synchronous(primary: Server) -> None:
     connection = await asyncpg.connect(primary.url)
     await connection.execute("ALTER SYSTEM SET synchronous_standby_names = '*'")
     await connection.execute("SELECT pg_reload_conf()")
-    while (
-        await connection.fetchval("SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'") != 1
-    ):
-        await asyncio.sleep(0.02)
+    await eventually(
+        lambda: connection.fetchval("SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'"),
+        lambda count: count == 1,
+    )
     await connection.close()
 
 
@@ -105,10 +105,7 @@ async def _load_and_kill(store: PostgresStore, primary: Server, standby: Server)
     await asyncio.to_thread(primary.stop, how=signal.SIGKILL)
     before = len(acknowledged)
     await _promote(standby)
-    killed = time.monotonic()
-    while len(acknowledged) <= before + 8:
-        assert time.monotonic() - killed < 15, "nobody came back after the failover"
-        await asyncio.sleep(0.01)
+    await eventually(lambda: len(acknowledged) > before + 8, timeout=15)  # The writers are back.
     over.set()
     await asyncio.gather(*loads)
     assert dead == set()

@@ -9,7 +9,8 @@ import sys
 from typing import Any
 
 import pytest
-from support.postgres_commands import create, do, finish, new_run, psql, running, start, until
+from support.polling import eventually
+from support.postgres_commands import create, do, finish, new_run, psql, running, start
 from support.proxy import Proxy
 from support.round_trips import RoundTrips
 from support.ways import OnThread
@@ -77,7 +78,7 @@ async def test_a_cold_start_and_a_process_that_only_enqueues(postgres_database: 
             for number in range(12):
                 await asyncio.gather(*(log.enqueue(pay, f"{number}{caller}") for caller in "abc"))
         assert len(wires.each) == 2
-        await until(lambda: not wires.open, 30)
+        await eventually(lambda: not wires.open, timeout=30)
     async with psql(postgres_database) as server:
         assert not await server.fetch("SELECT FROM effectlog.writers UNION ALL SELECT FROM effectlog.owners")
 
@@ -97,7 +98,7 @@ async def test_a_worker_gives_up_the_connections_of_a_burst(
 
     async with wires.running() as url, EffectLog(store := PostgresStore(url)) as log, log.worker():
         assert await asyncio.wrap_future(log.run_service.engine.call(burst())) == 7
-        await until(lambda: wires.open == 4, 30)
+        await eventually(lambda: wires.open == 4, timeout=30)
         assert await (await log.enqueue(pay, "later")).result(30) == "later"
 
 

@@ -16,7 +16,8 @@ from urllib.parse import urlsplit
 
 import pytest
 from support import APPS
-from support.postgres_commands import claim, do, psql, running, start, until
+from support.polling import eventually
+from support.postgres_commands import claim, do, psql, running, start
 from support.ways import OnThread
 
 from effectlog import EffectLog, durable_task
@@ -75,9 +76,7 @@ async def _owner_process(
 
 async def _found_dead(store: PostgresStore, seconds: float = 10.0) -> float:
     begun = time.monotonic()
-    while await store.liveness.dead(OWNER) != OWNER:
-        assert time.monotonic() - begun < seconds, "the owner's death was not noticed"
-        await asyncio.sleep(0.01)
+    await eventually(lambda: store.liveness.dead(OWNER), lambda dead: dead == OWNER, timeout=seconds)
     return time.monotonic() - begun
 
 
@@ -171,8 +170,10 @@ async def test_a_lock_that_was_taken_again_begins_a_new_grace(
     pid = await owner._session.run(lambda connection: connection.fetchval("SELECT pg_backend_pid()"))
     await owner._session.close()
     async with psql(postgres_url) as server:  # The grace begins when the server has freed the lock.
-        while await server.fetchval("SELECT count(*) FROM pg_locks WHERE pid = $1", pid):
-            await asyncio.sleep(0.01)
+        await eventually(
+            lambda: server.fetchval("SELECT count(*) FROM pg_locks WHERE pid = $1", pid),
+            lambda count: not count,
+        )
     await _move_to_another_host(postgres_url, postgres_schema)
     assert await store.liveness.dead(OWNER) == frozenset()
     await asyncio.sleep(0.6)
@@ -198,7 +199,7 @@ async def test_a_dropped_session_is_opened_again_and_no_effect_starts_before(
     session.start()
     assert isinstance(await do(owner, start(fence)), c.EffectStored)
     await _end_owner_sessions(postgres_url, other, "owner")
-    await until(lambda: session.opened >= 3)
+    await eventually(lambda: session.opened >= 3, timeout=10)
     assert await session.wait_up(5)
     assert await other.liveness.dead(OWNER) == frozenset()
 
@@ -280,8 +281,7 @@ async def test_a_stranger_who_takes_a_lost_lock_stops_nobody(
     async with psql(postgres_url) as server, _stranger(postgres_url) as stranger:
         key = await server.fetchval(f"SELECT lock_key FROM {postgres_schema}.owners")
         taking = asyncio.ensure_future(stranger.execute(f"SELECT pg_advisory_lock({key})"))
-        while not await server.fetchval("SELECT count(*) FROM pg_locks WHERE NOT granted"):
-            await asyncio.sleep(0.01)
+        await eventually(lambda: server.fetchval("SELECT count(*) FROM pg_locks WHERE NOT granted"))
         await _end_owner_sessions(postgres_url, other, "owner")
         await taking
         assert isinstance(await do(owner, start(fence)), c.EffectStored)
@@ -341,8 +341,7 @@ async def test_a_stranger_who_takes_a_turn_is_named(postgres_database: str) -> N
         await stranger.execute(
             f"SELECT pg_advisory_lock({claim_lock_key('effectlog', 'strangers.takes_turns')})"
         )
-        while not await workers_of(log.run_service):
-            await asyncio.sleep(0.01)
+        await eventually(lambda: workers_of(log.run_service))
         (problem,) = (await examine(log.run_service, timedelta(days=7))).problems
         assert problem.startswith(
             "no run of strangers.takes_turns is claimed: a session of the role stranger_"

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 import shop
 from paused_shop import charges
+from support.polling import eventually
 from support.postgres_commands import psql
 from support.postgres_server import Server
 from support.stopping import stopping
@@ -137,8 +138,7 @@ async def test_a_cancelled_run_and_a_list(postgres_database: str) -> None:
         async with log.worker():
             await asyncio.wait_for(shop.inside.wait(), 10)
             await run.cancel()
-            while (await run.record()).state != RunState.CANCELLED:
-                await asyncio.sleep(0.01)
+            await eventually(run.record, lambda record: record.state == RunState.CANCELLED)
         assert [record.id for record in await log.list_runs(state="cancelled", task=shop.wait_inside)] == [
             run.id
         ]
@@ -188,9 +188,7 @@ async def test_after_a_pause_and_an_outage_in_the_middle_of_its_record(server: S
                 a.go_on()
                 await asyncio.sleep(2.0)
                 await asyncio.to_thread(server.start)
-                async with asyncio.timeout(20):
-                    while (await run.record()).state == "held":
-                        await asyncio.sleep(0.05)
+                await eventually(run.record, lambda record: record.state != "held", timeout=20, interval=0.05)
                 assert await run.result(timeout=20) == "A"
         record = await run.record()
     assert [(e.requests, e.resolved_by) for e in record.effects] == [(1, "late outcome of attempt 1")]

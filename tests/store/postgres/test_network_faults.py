@@ -15,7 +15,8 @@ from collections.abc import AsyncIterator, Iterator
 
 import pytest
 from support import APPS, ROOT
-from support.postgres_commands import create, do, finish, new_run, running, start, until
+from support.polling import eventually
+from support.postgres_commands import create, do, finish, new_run, running, start
 from support.postgres_server import Server
 from support.proxy import Proxy
 
@@ -83,7 +84,8 @@ async def _fill(store: PostgresStore, count: int) -> None:
     async with contextlib.AsyncExitStack() as stack:
         for _ in range(count):
             await stack.enter_async_context(store._users.lend(limit=60.0))
-    await until(lambda: store._users.idle == count)  # A worker's read may have queued for one meanwhile.
+    # A worker's read may have queued for one meanwhile.
+    await eventually(lambda: store._users.idle == count, timeout=10)
 
 
 @pytest.mark.timed
@@ -126,7 +128,9 @@ async def test_new_work_starts_after_one_time_limit(postgres_url: str, postgres_
             await asyncio.wrap_future(log.run_service.engine.call(_fill(store, 19)))
             proxy.forget()
             await other.enqueue(starts)
-            assert await until(started.is_set, 6.0) < 6.0
+            enqueued = time.monotonic()
+            await eventually(started.is_set, timeout=6.0)
+            assert time.monotonic() - enqueued < 6.0
 
 
 # Three hosts, one cut off from the server: it must stop before the other one begins, and its late writes
@@ -251,13 +255,10 @@ class Host:
 
     async def wait_for(self, what: str, seconds: float = 20.0) -> float:
         """When it was first told."""
-        deadline = time.monotonic() + seconds
-        while time.monotonic() < deadline:
-            for told, at, _ in self.told:
-                if told == what:
-                    return at
-            await asyncio.sleep(0.02)
-        raise AssertionError(f"{what!r} was not told within {seconds} s, only {self.told[-5:]}")
+        await eventually(
+            lambda: [told for told, _, _ in self.told], lambda told: what in told, timeout=seconds
+        )
+        return next(at for told, at, _ in self.told if told == what)
 
     async def stop(self) -> None:
         assert self._process is not None
@@ -309,8 +310,8 @@ def _new_run() -> c.CreateRuns:
 
 
 async def _ended(store: PostgresStore) -> StoredRun:
-    while True:
-        stored = await store.get("cut-off")
-        if stored is not None and stored.row.state.ended:
-            return stored
-        await asyncio.sleep(0.05)
+    return await eventually(
+        lambda: store.get("cut-off"),
+        lambda stored: stored is not None and stored.row.state.ended,
+        interval=0.05,
+    )

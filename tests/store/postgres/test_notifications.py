@@ -8,7 +8,8 @@ import time
 from collections.abc import Awaitable, Callable
 
 import pytest
-from support.postgres_commands import create, new_run, psql, running, start, until
+from support.polling import eventually
+from support.postgres_commands import create, new_run, psql, running, start
 
 from effectlog.store import commands as c
 from effectlog.store.postgres import store as postgres
@@ -30,7 +31,7 @@ async def _quiet(store: PostgresStore) -> None:
 async def _delivered(sender: PostgresStore, listener: PostgresStore) -> None:
     """Wait until what the sender announced so far has arrived: it is sent after ``apply`` has returned."""
     announcer = sender._announcer
-    await until(lambda: not announcer._wanted and announcer._sending.done())
+    await eventually(lambda: not announcer._wanted and announcer._sending.done(), timeout=10)
     for session in (sender._session, listener._session):  # Each answers after it has dealt with the news.
         assert session is not None
         session.start()
@@ -88,7 +89,7 @@ async def test_a_killed_listener_is_opened_again_and_caught_up(
             "'effectlog session' AND datname = current_database() AND pid = ANY($1::int[])",
             [session._connection.get_server_pid()],  # type: ignore[union-attr]
         )
-    await until(lambda: session.opened > opened and session.up)
+    await eventually(lambda: session.opened > opened and session.up, timeout=10)
     assert store._news.is_set(), "what was announced while nobody listened has to be looked for"
     monkeypatch.setattr(postgres, "POLL_INTERVAL", 30.0)
     assert await _noticed(store, other.apply([create(new_run())])) < 5.0

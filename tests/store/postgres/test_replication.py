@@ -15,6 +15,7 @@ from typing import Any
 import asyncpg
 import pytest
 from msgspec.structs import replace
+from support.polling import eventually
 from support.postgres_commands import claim, create, do, new_run, psql, start
 from support.postgres_server import Server
 
@@ -44,15 +45,11 @@ class Pair:
         await asyncio.to_thread(self.standby.start)
         async with psql(self.primary.url) as connection:
             following = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'"
-            while await connection.fetchval(following) != 1:
-                await asyncio.sleep(0.02)
+            await eventually(lambda: connection.fetchval(following), lambda count: count == 1)
 
     async def waits_for_standby(self, connection: asyncpg.Connection) -> list[int]:
-        while True:
-            rows = await connection.fetch("SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
-            if rows:
-                return [row[0] for row in rows]
-            await asyncio.sleep(0.01)
+        waiting = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+        return [row[0] for row in await eventually(lambda: connection.fetch(waiting))]
 
     async def show_early(
         self, write: Coroutine[Any, Any, Any], how: str = "pg_terminate_backend"

@@ -11,7 +11,8 @@ from datetime import timedelta
 from urllib.parse import urlsplit
 
 import pytest
-from support.postgres_commands import create, do, finish, new_run, psql, running, start, until
+from support.polling import eventually
+from support.postgres_commands import create, do, finish, new_run, psql, running, start
 from support.postgres_server import Server
 
 from effectlog import EffectLog, durable_task, effect
@@ -139,15 +140,15 @@ async def test_it_is_told_and_leaves_the_runs_to_others(
         try:
             async with EffectLog(url) as log, log.worker(name="cut off"):
                 assert await (await log.enqueue(charges, 1)).result(10) == 1
-                while not await workers_of(peers.run_service):  # Nobody can miss who was never seen.
-                    await asyncio.sleep(0.01)
+                # Nobody can miss who was never seen.
+                await eventually(lambda: workers_of(peers.run_service))
                 await server.execute(f"ALTER ROLE {ROLE} NOLOGIN")
                 await server.execute(
                     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = "
                     "'effectlog session' AND usename = $1",
                     ROLE,
                 )
-                await until(lambda: told("claims no run and starts no effect"))
+                await eventually(lambda: told("claims no run and starts no effect"), timeout=10)
                 assert told("is not permitted to log in")
                 assert not told("s3cret")
 

@@ -17,6 +17,7 @@ import fleet_worker
 import pytest
 from fleet_worker import CASES, TASKS
 from support.forked import prepared
+from support.polling import eventually
 from support.postgres_commands import psql
 from support.postgres_server import Server
 from support.released_builds import THIRD, environment_of
@@ -36,11 +37,7 @@ KILLED = ("first", "second")
 
 
 async def reaches(run: Run[None], state: str) -> RunRecord:
-    deadline = asyncio.get_running_loop().time() + 60
-    while (record := await run.record()).state != state:
-        assert asyncio.get_running_loop().time() < deadline, f"not {state}: {record}"
-        await asyncio.sleep(0.05)
-    return record
+    return await eventually(run.record, lambda record: record.state == state, timeout=60, interval=0.05)
 
 
 class Fleet:
@@ -53,10 +50,9 @@ class Fleet:
         self._runs: dict[str, list[tuple[str, str, Run[None]]]] = {}
 
     async def _signalled(self, name: str, what: str) -> Path:
-        async with asyncio.timeout(60):
-            while not (file := self._folder / name / what).exists():
-                assert self.processes[name].is_alive(), name
-                await asyncio.sleep(0.01)
+        file = self._folder / name / what
+        await eventually(lambda: file.exists() or not self.processes[name].is_alive(), timeout=60)
+        assert file.exists(), f"{name} has died"
         return file
 
     async def start(self, name: str, point: str = "", lease: float = ENDLESS, build: str = "") -> None:

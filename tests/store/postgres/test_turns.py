@@ -10,7 +10,8 @@ from collections import Counter
 from typing import Any
 
 import pytest
-from support.postgres_commands import claim, create, do, new_run, psql, running, until
+from support.polling import eventually
+from support.postgres_commands import claim, create, do, new_run, psql, running
 
 from effectlog import EffectLog, durable_task
 from effectlog._core.worker import claim_loop
@@ -58,7 +59,7 @@ class Fleet(contextlib.AsyncExitStack):
         log = await self.log()
         worker = await self.enter_async_context(log.worker(tasks=[job], concurrency=concurrency, drain=0))
         its = worker._claim_loop._lookout
-        await until(lambda: its.owner in its._announcer._shown[1], 30)
+        await eventually(lambda: its.owner in its._announcer._shown[1], timeout=30)
         await worker._upkeep.beat()
         return its
 
@@ -80,7 +81,7 @@ def no_polls(monkeypatch: pytest.MonkeyPatch) -> None:
 async def start_one_by_one(web: EffectLog, runs: int, task: Any = job) -> None:
     for name in map(str, range(runs)):
         await web.enqueue(task, name, stays=True)
-        await until(lambda name=name: name in started, 30)
+        await eventually(lambda name=name: name in started, timeout=30)
 
 
 @pytest.mark.usefixtures("no_polls")
@@ -100,7 +101,7 @@ async def test_a_full_worker_passes_its_turn_on(fleet: Fleet, together: bool) ->
         await fleet.worker(concurrency=1)
     web = await fleet.log()
     await (web.enqueue_many(job, [("any", True)] * 5) if together else start_one_by_one(web, 5))
-    await until(lambda: len(started) == 5, 30)
+    await eventually(lambda: len(started) == 5, timeout=30)
 
 
 @pytest.mark.usefixtures("no_polls")
@@ -128,7 +129,7 @@ async def test_any_other_notification_finds_an_old_run(fleet: Fleet, payload: st
     async with psql(fleet.url) as server:
         await server.execute(f"UPDATE {fleet.schema}.runs SET due_at = 1")
         await server.execute("SELECT pg_notify($1, $2)", fleet.schema, payload)
-    await until(lambda: started == ["old"], 30)
+    await eventually(lambda: started == ["old"], timeout=30)
 
 
 async def test_a_worker_only_polls_beside_healthy_owners(
@@ -139,7 +140,7 @@ async def test_a_worker_only_polls_beside_healthy_owners(
         await fleet.worker(concurrency=1)
     await start_one_by_one(await fleet.log(), 2)
     fleet.sent.clear()
-    await until(lambda: fleet.sent["poll"] >= 10, 30)
+    await eventually(lambda: fleet.sent["poll"] >= 10, timeout=30)
     assert not fleet.sent.keys() & {"load_owners", "look_at_owners", "lapsed", "next_lapse"}
 
 
@@ -161,11 +162,11 @@ async def test_a_new_neighbours_exit_needs_no_poll(
         asyncio.run(main())"""
     with subprocess.Popen([sys.executable, "-c", owns]) as neighbour:
         try:
-            await until(lambda: neighbour.pid in its._liveness.neighbours._pids, 50)
+            await eventually(lambda: neighbour.pid in its._liveness.neighbours._pids, timeout=50)
             fleet.sent.clear()
         finally:
             neighbour.kill()
-        await until(lambda: fleet.sent["lapsed"] > 0, 30)
+        await eventually(lambda: fleet.sent["lapsed"] > 0, timeout=30)
 
 
 async def test_only_a_task_without_a_limit_skips_old_runs(store: PostgresStore) -> None:
@@ -181,7 +182,7 @@ async def test_a_session_ends_when_nothing_needs_it(store: Any, monkeypatch: pyt
     assert store._session.attempts == 0
     await store.liveness.hold("owner")
     await store.liveness.drop("owner")
-    await until(lambda: not store._session.up, 30)
+    await eventually(lambda: not store._session.up, timeout=30, interval=0.005)
     await store.liveness.hold("owner")
     assert store._session.up
 
@@ -194,5 +195,7 @@ async def test_a_failed_notification_keeps_the_session(
     async with psql(fleet.url) as server:
         await server.execute(f"BEGIN; LOCK {fleet.schema}.workers")
         await do(store, create(new_run()))
-        await until(lambda: not store._announcer._wanted and store._announcer._sending.done(), 30)
+        await eventually(
+            lambda: not store._announcer._wanted and store._announcer._sending.done(), timeout=30
+        )
     assert (store._session.up, store._session.opened) == (True, 1)

@@ -7,6 +7,7 @@ from typing import Any
 import crash_tasks
 import pytest
 from support.crash_harness import is_locked
+from support.polling import eventually
 
 from effectlog import EffectLog
 from effectlog.testing.destinations import CountingDestination
@@ -66,8 +67,7 @@ async def test_a_lease_lost_to_the_interpreter_lock_is_noticed_and_said(
         unlocking = asyncio.create_task(keep_the_store_writable())
         async with log.worker(name="B"):
             holding = asyncio.create_task(asyncio.to_thread(first.wait_for, "let go"))
-            while len((await run.record()).attempts) == 1:
-                await asyncio.sleep(0.01)
+            await eventually(run.record, lambda record: len(record.attempts) != 1)
             assert not holding.done()
             done.touch()
             await run.result(timeout=20)

@@ -10,6 +10,7 @@ from typing import Any
 import crash_tasks
 import pytest
 from jumping_clock import JumpingClock
+from support.polling import eventually
 
 from effectlog import EffectLog
 from effectlog.store.sqlite import SqliteStore
@@ -65,8 +66,7 @@ async def test_its_late_outcome_settles_an_effect_that_is_held(
         run = await log.enqueue(task, "hold")
         first = await paused_at("accepted", spawn, store)
         async with log.worker(name="B"):
-            while (await run.record()).state != "held":
-                await asyncio.sleep(0.01)
+            await eventually(run.record, lambda record: record.state == "held")
             await woken(first, until="durable completed")
             assert await run.result(timeout=10) == "done:one"
         record = await run.record()

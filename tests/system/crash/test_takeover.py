@@ -12,6 +12,7 @@ import crash_tasks
 import pytest
 from jumping_clock import JumpingClock
 from support.platforms import NO_FORK, kill, not_on_windows
+from support.polling import eventually
 
 from effectlog import EffectLog, RunHeld
 from effectlog.store.sqlite import SqliteStore
@@ -84,8 +85,9 @@ async def test_descendants_of_a_killed_owner_do_not_keep_its_runs(
         kill(first.pid)
         killed = time.monotonic()
         async with log.worker(name="B", tasks=[crash_tasks.one_sync]):
-            while (await run.record()).attempts[0].outcome is None:
-                await asyncio.sleep(0.005)
+            await eventually(
+                run.record, lambda record: record.attempts[0].outcome is not None, interval=0.005
+            )
             took = time.monotonic() - killed
         record = await run.record()
     assert record.attempts[0].outcome == "expired"

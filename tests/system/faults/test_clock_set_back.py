@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import pytest
+from support.polling import eventually
 from support.postgres_commands import start
 
 from effectlog import EffectLog, Retry, RunFailed, RunState, durable_task, sleep
@@ -102,9 +103,9 @@ async def test_what_waits_to_be_tried_again(log: EffectLog, clock: SettableClock
     broken[:] = [False, True]
     async with log.worker():
         run = await log.enqueue(fails_once)
-        async with asyncio.timeout(10):
-            while not (await run.record()).attempts or (await run.record()).state is not RunState.PENDING:
-                await asyncio.sleep(0.01)
+        await eventually(
+            run.record, lambda record: record.attempts and record.state is RunState.PENDING, timeout=10
+        )
         clock.ahead = -HOUR
         assert await run.result(10) == "done"
 

@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 
 import pytest
+from support.polling import eventually
 
 from effectlog import AttemptOutcome, EffectLog, Retry, durable_task, effect
 from effectlog.clock import SystemClock
@@ -57,9 +58,7 @@ def _fresh() -> None:
 
 
 async def until_requested(count: int) -> None:
-    async with asyncio.timeout(15):
-        while len(requested) < count:
-            await asyncio.sleep(0.01)
+    await eventually(lambda: len(requested) >= count, timeout=15)
 
 
 @pytest.mark.slow

@@ -14,6 +14,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from support.polling import eventually
 from support.postgres_server import Server
 
 from effectlog import EffectLog, StoreError, current_attempt, durable_task
@@ -54,9 +55,7 @@ def warned(caplog: pytest.LogCaptureFixture) -> list[str]:
 
 
 async def until_said(caplog: pytest.LogCaptureFixture, what: str) -> None:
-    async with asyncio.timeout(30):
-        while not any(what in line for line in warned(caplog)):
-            await asyncio.sleep(0.01)
+    await eventually(lambda: any(what in line for line in warned(caplog)), timeout=30)
 
 
 async def survive(
@@ -110,11 +109,9 @@ async def test_runs_that_an_outage_takes_are_counted_and_not_each_told(
     with closing(sqlite3.connect(path, isolation_level=None, check_same_thread=False)) as other:
         async with EffectLog(store, lease=0.6) as log, log.worker():
             runs = await log.enqueue_many(taken, [()] * 20)
-            while len(under_way) < len(runs):
-                await asyncio.sleep(0.01)
+            await eventually(lambda: len(under_way) >= len(runs))
             other.execute("BEGIN IMMEDIATE")
-            while under_way:
-                await asyncio.sleep(0.01)
+            await eventually(lambda: not under_way)
             other.execute("ROLLBACK")
             for run in runs:
                 await run.result(timeout=30)

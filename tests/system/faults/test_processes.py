@@ -20,6 +20,7 @@ import fault_app
 import pytest
 from support import APPS
 from support.fault_processes import Crew, judge, left, requests_made, whole
+from support.polling import eventually
 
 from effectlog import EffectLog, NotApplied, Retry, RunState, durable_task, effect, signal
 from effectlog.testing import CountingDestination
@@ -121,9 +122,7 @@ def dump(path: Path) -> dict[str, list[tuple[Any, ...]]]:
 
 
 async def settled(log: EffectLog, state: RunState) -> None:
-    async with asyncio.timeout(15):
-        while not await log.list_runs(state=state):
-            await asyncio.sleep(0.01)
+    await eventually(lambda: log.list_runs(state=state), timeout=15)
 
 
 @pytest.mark.slow

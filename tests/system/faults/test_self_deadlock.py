@@ -19,6 +19,7 @@ from typing import Any
 import aiosqlite
 import pytest
 from support.callers import BLOCKING, from_sqlite3
+from support.polling import eventually
 
 from effectlog import EffectLog, Retry, current_attempt, current_log, durable_task, effect
 from effectlog._core.engine import store_outage
@@ -197,8 +198,7 @@ async def test_who_merely_waits_beside_it_uses_up_no_attempt(
     async with EffectLog(path) as log, log.worker():
         beside = [await log.enqueue(innocent, number) for number in range(20)]
         for run in beside:
-            while (await run.record()).state != "running":
-                await asyncio.sleep(0.01)
+            await eventually(run.record, lambda record: record.state == "running")
         began = time.monotonic()
         assert await (await log.enqueue(guilty)).result(timeout=30) == "paid"
         assert [await run.result(timeout=30) for run in beside] == [f"beside {n}" for n in range(20)]

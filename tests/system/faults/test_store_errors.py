@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.polling import eventually
 
 from effectlog import EffectLog, JsonCodec, RunState, durable_task, effect
 from effectlog._core.worker.lease_renewal import attempts_at
@@ -78,9 +79,9 @@ async def test_a_takeover_that_the_system_refused_to_write_comes_as_soon_as_it_c
         said = until_said(worker, "could not read or write it")
         resource.prlimit(worker.pid, resource.RLIMIT_FSIZE, before)
         free = time.monotonic()
-        async with asyncio.timeout(20):
-            while (await store.states(["r"]))["r"] is RunState.RUNNING:
-                await asyncio.sleep(0.02)
+        await eventually(
+            lambda: store.states(["r"]), lambda states: states["r"] is not RunState.RUNNING, timeout=20
+        )
         took = time.monotonic() - free
     await store.close()
     assert "can't be taken over" not in said, "the run was blamed"
@@ -136,9 +137,7 @@ async def test_a_lease_that_the_store_did_not_renew_is_not_blamed_on_the_process
         with closing(sqlite3.connect(path, isolation_level=None)) as connection:
             connection.execute("BEGIN IMMEDIATE")
             locked.set()
-            async with asyncio.timeout(10):
-                while "no longer owns its run" not in caplog.text:
-                    await asyncio.sleep(0.01)
+            await eventually(lambda: "no longer owns its run" in caplog.text, timeout=10)
             connection.execute("ROLLBACK")
         (told,) = [text for text in caplog.messages if "no longer owns its run" in text]
         await run.result(20)

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
+from support.polling import eventually
 
 from effectlog import (
     EffectLog,
@@ -136,17 +137,17 @@ async def between_effects(log: EffectLog) -> Run[list[str]]:
     """A run whose first effect is recorded with its outcome, and whose second waits for the test."""
     scene.second_may_begin.clear()
     run = await log.enqueue(both)
-    async with asyncio.timeout(20):
-        while not any(effect.state is EffectState.COMPLETED for effect in (await run.record()).effects):
-            await asyncio.sleep(0.01)
+    await eventually(
+        run.record,
+        lambda record: any(effect.state is EffectState.COMPLETED for effect in record.effects),
+        timeout=20,
+    )
     return run
 
 
 async def refused(caplog: pytest.LogCaptureFixture, text: str) -> None:
     """Wait until the log has told that the store can't be written."""
-    async with asyncio.timeout(20):
-        while text not in caplog.text:
-            await asyncio.sleep(0.01)
+    await eventually(lambda: text in caplog.text, timeout=20)
 
 
 @pytest.mark.slow
@@ -171,9 +172,7 @@ async def test_a_full_disk_before_started_keeps_the_effect_from_being_called(
 async def test_a_full_disk_before_completed_loses_no_outcome(disk: Disk, log: EffectLog) -> None:
     scene.inside_first = disk.fill
     run = await log.enqueue(both)
-    async with asyncio.timeout(20):
-        while not scene.requested:
-            await asyncio.sleep(0.01)
+    await eventually(lambda: scene.requested, timeout=20)
     await asyncio.sleep(LEASE / 4)
     assert scene.requested == ["first"], "an effect started over an outcome that is not recorded"
     disk.free()
@@ -190,9 +189,7 @@ async def test_an_outcome_that_a_full_disk_swallowed_for_good_is_in_doubt(
     monkeypatch.setattr(batches, "LATE", 0.1)
     scene.inside_first = disk.fill
     run = await log.enqueue(held)
-    async with asyncio.timeout(20):
-        while not scene.requested:
-            await asyncio.sleep(0.01)
+    await eventually(lambda: scene.requested, timeout=20)
     await asyncio.sleep(2 * LEASE)
     disk.free()
     assert await settled(run) is RunState.HELD
@@ -207,10 +204,8 @@ async def test_an_outcome_that_a_full_disk_swallowed_for_good_is_in_doubt(
 
 
 async def settled(run: Run[object]) -> RunState:
-    async with asyncio.timeout(20):
-        while (state := (await run.record()).state) in (RunState.PENDING, RunState.RUNNING):
-            await asyncio.sleep(0.02)
-    return state
+    unsettled = (RunState.PENDING, RunState.RUNNING)
+    return (await eventually(run.record, lambda record: record.state not in unsettled, timeout=20)).state
 
 
 @pytest.mark.slow

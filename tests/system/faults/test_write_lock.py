@@ -16,6 +16,7 @@ from pathlib import Path
 import fault_app
 import pytest
 from support.fault_processes import Crew, judge, left, whole, write_locked
+from support.polling import eventually
 
 from effectlog import EffectLog, Retry, StoreError, durable_task, effect
 from effectlog.store.sqlite import store as sqlite
@@ -58,9 +59,7 @@ async def test_live_effects_and_claims_go_on_by_themselves_once_it_is_free(
     store = SqliteStore(tmp_path / "runs.db", busy_timeout=BUSY_TIMEOUT)
     async with EffectLog(store, lease=10.0) as log, log.worker():
         live = await log.enqueue(talk, "live")
-        async with asyncio.timeout(10):
-            while not requested:
-                await asyncio.sleep(0.01)
+        await eventually(lambda: requested, timeout=10)
         with locked(tmp_path / "runs.db"):
             go_on.set()  # The effect returns while nothing can be written.
             with pytest.raises(StoreError, match="store locked by another connection") as refused:
@@ -90,9 +89,7 @@ async def test_a_worker_whose_claims_fail_claims_again(
         async with EffectLog(store) as log, log.worker():
             with locked(path):
                 movable_clock.advance(1.0)
-                async with asyncio.timeout(10):
-                    while "the store can't be used for now" not in caplog.text:
-                        await asyncio.sleep(0.02)
+                await eventually(lambda: "the store can't be used for now" in caplog.text, timeout=10)
             assert await run.result(10) == ["due in between", "after due in between"]
 
 
@@ -129,16 +126,14 @@ LEASE = 0.8
 
 async def serving(log: EffectLog, count: int) -> None:
     engine = log.run_service.engine
-    async with asyncio.timeout(30):
-        while len(await engine.read(engine.store.workers())) < count:
-            await asyncio.sleep(0.01)
+    await eventually(
+        lambda: engine.read(engine.store.workers()), lambda workers: len(workers) >= count, timeout=30
+    )
 
 
 async def fewer_left(log: EffectLog) -> None:
     before = await left(log)
-    async with asyncio.timeout(20):
-        while before and await left(log) >= before:
-            await asyncio.sleep(0.01)
+    await eventually(lambda: left(log), lambda count: not before or count < before, timeout=20)
 
 
 @pytest.mark.slow
@@ -165,9 +160,7 @@ async def test_peers_go_on_and_whoever_wakes_up_adds_nothing(
                 # writing.
                 if not write_locked(crew.db):
                     await fewer_left(log)
-        async with asyncio.timeout(60):
-            while await left(log):
-                await asyncio.sleep(0.05)
+        await eventually(lambda: left(log), lambda count: not count, timeout=60, interval=0.05)
         crew.stop_all()
         records = await log.list_runs(limit=made)
         assert len(records) == made

@@ -15,6 +15,7 @@ from pathlib import Path
 import anyio
 import pytest
 from support import side_by_side as shop
+from support.polling import eventually
 from support.side_by_side import (
     A_MOMENT,
     AGAIN,
@@ -302,9 +303,7 @@ async def test_a_request_that_was_left_gets_one_lease(tmp_path: Path) -> None:
     async with EffectLog(tmp_path / "runs.db", lease=0.9) as log, log.worker():
         run = await log.enqueue(leaves_a_request)
         await until(lambda: "cancelled" in shop.sent)
-        async with asyncio.timeout(SOON):
-            while (await run.record()).state == "running":
-                await asyncio.sleep(0.01)
+        await eventually(run.record, lambda record: record.state != "running", timeout=SOON)
     assert requests()["mail ann"] == 1
 
 
@@ -448,9 +447,8 @@ async def test_the_look_up_that_is_due_first_is_not_late(log: EffectLog) -> None
     loses_answer.update(("transfer ann", "transfer bob"))
     async with log.worker():
         run = await log.enqueue(looks_two_up)
-        async with asyncio.timeout(SOON):
-            while (waits := (await run.record()).waiting) is None:
-                await asyncio.sleep(0.02)
+        parked = await eventually(run.record, lambda record: record.waiting is not None, timeout=SOON)
+        waits = parked.waiting
         assert waits.key == "transfer:bob"
         assert waits.until is not None
         assert (waits.until - waits.since).total_seconds() < 600
@@ -466,9 +464,9 @@ async def test_a_look_up_goes_on_while_a_question_is_open(log: EffectLog) -> Non
         await until(lambda: "transfer eve" in shop.sent)
         await asyncio.sleep(A_MOMENT)
         found.append("found")
-        async with asyncio.timeout(SOON):
-            while states(await run.record()) != {"transfer:eve": "completed"}:
-                await asyncio.sleep(0.01)
+        await eventually(
+            run.record, lambda record: states(record) == {"transfer:eve": "completed"}, timeout=SOON
+        )
         await questions(run)
         await log.approve(run.id, "pay:bob", by="ann")
         assert await run.result(SOON) == ["pay bob", "found"]

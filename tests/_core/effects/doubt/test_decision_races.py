@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 from support.ghost import Ghost
+from support.polling import eventually
 
 from effectlog import (
     Applied,
@@ -205,9 +206,7 @@ async def test_not_applied_sends_again_and_may_ask_for_a_new_operation(log: Effe
         record = await until(run, "held")
         assert record.effects[0].operation_id == first
         await log.resolve(run.id, "send", NotApplied(new_operation=True), by="Ann")
-        async with asyncio.timeout(20):
-            while (record := await run.record()).effects[0].requests < 3:
-                await asyncio.sleep(0.01)
+        record = await eventually(run.record, lambda record: record.effects[0].requests >= 3, timeout=20)
     assert record.effects[0].operation_id != first
     assert len(requests) == 3
 

@@ -1,10 +1,10 @@
 """Danger: an attempt that waits in doubt goes on asking, or holds its run, over a decision that was made
 meanwhile."""
 
-import asyncio
 from typing import Any
 
 import pytest
+from support.polling import eventually
 
 from effectlog import Applied, EffectLog, NotApplied, Retry, Unknown, durable_task, effect
 
@@ -44,8 +44,7 @@ async def test_a_decision_is_seen_between_two_questions(tmp_path: Any, task: Any
     asked.clear()
     async with EffectLog(tmp_path / "runs.db", check_store=False) as log, log.worker():
         run = await log.enqueue(task, "a")
-        while len(asked) < 2:
-            await asyncio.sleep(0.01)
+        await eventually(lambda: len(asked) >= 2)
         await log.resolve(run.id, key, Applied("ch_1"), by="webhook")
         before = len(asked)
         assert await run.result(10) == "ch_1"
@@ -75,8 +74,7 @@ async def test_a_value_of_the_function_itself_is_not_taken_for_a_decision(tmp_pa
     told.clear()
     async with EffectLog(tmp_path / "runs.db", check_store=False) as log, log.worker():
         run = await log.enqueue(odd_task)
-        while (await run.record()).state != "held":
-            await asyncio.sleep(0.01)
+        await eventually(run.record, lambda record: record.state == "held")
         await log.resolve(run.id, "odd", NotApplied(), by="ops")
         assert await run.result(10) == "got not a number"
         (effect_record,) = (await run.record()).effects

@@ -8,6 +8,7 @@ from itertools import pairwise
 from typing import Any
 
 import pytest
+from support.polling import eventually
 
 from effectlog import EffectLog, Retry, durable_task, effect, operation_id
 from effectlog._core.context import attempt_or_none
@@ -63,9 +64,9 @@ async def by_the_effect() -> str:
 
 
 async def in_flight(destination: CountingDestination, count: int) -> None:
-    async with asyncio.timeout(20):
-        while [seen.outcome for seen in destination.requests()].count("in_flight") < count:
-            await asyncio.sleep(0.01)
+    await eventually(
+        lambda: [seen.outcome for seen in destination.requests()].count("in_flight") >= count, timeout=20
+    )
 
 
 @pytest.mark.parametrize("task", [by_the_run, by_the_effect], ids=["run", "effect"])
@@ -112,9 +113,7 @@ async def test_what_takes_too_long_is_given_back_and_goes_on_later(
     monkeypatch.setattr("effectlog._core.worker.outcome.GIVE_BACK_DELAY", 0.3)
     async with log.worker():
         run = await log.enqueue(by_the_run)
-        async with asyncio.timeout(20):
-            while len((record := await run.record()).attempts) < 4:
-                await asyncio.sleep(0.01)
+        record = await eventually(run.record, lambda record: len(record.attempts) >= 4, timeout=20)
         destination.release()
         assert await run.result(timeout=20) == "effect-1"
     outcomes = [attempt.outcome for attempt in record.attempts[:3]]
@@ -145,9 +144,9 @@ async def test_what_is_given_back_has_no_other_request_under_way(
     monkeypatch.setattr(after_error, "IN_FLIGHT_BUDGET", 0.3)
     async with log.worker():
         run = await log.enqueue(by_one_of_two)
-        async with asyncio.timeout(20):
-            while not (record := await run.record()).attempts or not record.attempts[0].outcome:
-                await asyncio.sleep(0.01)
+        record = await eventually(
+            run.record, lambda record: record.attempts and record.attempts[0].outcome, timeout=20
+        )
     assert "still in flight at simulated/replay" in record.attempts[0].error.message
     assert {effect.key: effect.in_doubt for effect in record.effects} == {"send": True, "beside": False}
 
@@ -167,9 +166,7 @@ async def test_a_parked_run_waits_as_long_as_the_destination_asks(
 
     async with log.worker():
         run = await log.enqueue(task)
-        async with asyncio.timeout(20):
-            while (record := await run.record()).state != "waiting":
-                await asyncio.sleep(0.01)
+        record = await eventually(run.record, lambda record: record.state == "waiting", timeout=20)
     assert (record.due_at - record.attempts[-1].ended_at).total_seconds() >= 29
 
 

@@ -4,12 +4,12 @@ The send horizon (first request + retention - margin) survives restarts, reboots
 looked at again right before the call.
 """
 
-import asyncio
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Any
 
 import pytest
+from support.polling import eventually
 
 from effectlog import Applied, EffectLog, Retry, Run, durable_task, effect, operation_id
 from effectlog._base.contract import FOREVER, Destination
@@ -78,8 +78,7 @@ async def lost(path: str, clock: MovableClock) -> str:
     async with EffectLog(SqliteStore(path, clock=clock), check_store=False) as log:
         run = await log.enqueue(task)
         async with log.worker():
-            while (await run.record()).state != "pending" or not sent:
-                await asyncio.sleep(0.01)
+            await eventually(run.record, lambda record: record.state == "pending" and sent)
     return run.id
 
 
@@ -180,8 +179,7 @@ async def test_a_resend_does_not_lengthen_the_horizon(path: str, until: Any) -> 
         sent.clear()  # The second request loses its answer as well.
         async with log.worker():
             run: Run[Any] = await log.get_run(run_ids[-1])
-            while (await run.record()).state != "pending" or not sent:
-                await asyncio.sleep(0.01)
+            await eventually(run.record, lambda record: record.state == "pending" and sent)
     clock.advance(HOUR)
     record = await restarted(path, clock, until)
     assert record.state == "held"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 import timeit
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import Any
 
 import pytest
 from support.platforms import QUOTE
+from support.polling import eventually, eventually_sync
 from support.terminal import Terminal
 
 from effectlog import (
@@ -64,11 +64,11 @@ async def busy(number: int) -> str:
 
 
 async def in_state(run: Run[Any], state: str) -> None:
-    async with asyncio.timeout(20):
-        while (await run.record()).state != state or (
-            state == "running" and not (await run.record()).effects
-        ):
-            await asyncio.sleep(0.01)
+    await eventually(
+        run.record,
+        lambda record: record.state == state and (state != "running" or record.effects),
+        timeout=20,
+    )
 
 
 def keys(doubts: list[DoubtRecord]) -> list[str]:
@@ -83,9 +83,9 @@ async def test_every_doubt_of_every_run_is_listed_with_its_safe_choices(each_sto
                 await in_state(await log.enqueue(settle, number), "held")
             later = datetime.now(UTC)
             tried = await log.enqueue(tries, 3)
-            async with asyncio.timeout(20):
-                while not (await tried.record()).attempts or (await tried.record()).state != "pending":
-                    await asyncio.sleep(0.01)
+            await eventually(
+                tried.record, lambda record: record.attempts and record.state == "pending", timeout=20
+            )
             executed = await log.enqueue(busy, 4)
             await in_state(executed, "running")
             found = await log.list_doubts()
@@ -161,8 +161,7 @@ def test_a_list_takes_no_longer_beside_many_settled_effects(path: str) -> None:
     with EffectLog(path) as log:
         run = log.sync.enqueue(settle, 1)
         with log.sync.worker():
-            while run.record().state != "held":
-                time.sleep(0.01)
+            eventually_sync(lambda: run.record().state == "held")
         with sqlite3.connect(path) as connection:
             connection.execute(
                 """

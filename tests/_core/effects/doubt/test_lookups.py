@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from support.ghost import GHOST, paused
+from support.polling import eventually
 
 from effectlog import (
     Applied,
@@ -297,9 +298,7 @@ async def test_the_settle_time_counts_from_when_a_paused_owner_is_known_dead(
     run = await log.enqueue(looks_up_again, "lagging")
     await paused(log, run, task="looks-up-again", effect="look-up/lagging")
     async with log.worker():
-        async with asyncio.timeout(20):
-            while not story.asked:
-                await asyncio.sleep(0.01)
+        await eventually(lambda: story.asked, timeout=20)
         await asyncio.sleep(0.2)
         died.append(time.monotonic())
         liveness.abandon()

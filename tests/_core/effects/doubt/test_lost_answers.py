@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from matrix_tasks import CELLS, TASKS, Cell
 from support.matrix_harness import Seen, destinations, enqueue, seen, settled, unsafe, wrong
+from support.polling import eventually
 
 from effectlog import EffectLog, Retry, durable_task, effect, operation_id
 from effectlog._core.engine import batches
@@ -130,9 +131,7 @@ async def test_it_is_sent_again_with_the_same_key_or_held(
     async with EffectLog(FullDisk(path), lease=0.5, check_store=False) as broken, broken.worker():
         doomed = await broken.get_run(run.id)
         await asyncio.to_thread(destination.wait_for_effects, 1)
-        async with asyncio.timeout(20):
-            while (await doomed.record()).attempts[0].outcome is None:
-                await asyncio.sleep(0.01)
+        await eventually(doomed.record, lambda record: record.attempts[0].outcome is not None, timeout=20)
     async with EffectLog(path, check_store=False) as log, log.worker():
         record = await until(await log.get_run(run.id), "held", "succeeded", "failed")
     assert record.state == ("succeeded" if policy == "resend" else "held")

@@ -7,6 +7,7 @@ import asyncio
 from dataclasses import dataclass
 
 import pytest
+from support.polling import eventually
 
 from effectlog import (
     ActionRefused,
@@ -122,10 +123,11 @@ async def test_a_decision_about_one_request_is_not_taken_for_the_next(log: Effec
         run = await log.enqueue(never_sure)
 
         async def held(requests: int) -> None:
-            while (record := await run.record()).state is not RunState.HELD or (
-                record.effects[0].requests != requests
-            ):
-                await asyncio.sleep(0.005)
+            await eventually(
+                run.record,
+                lambda record: record.state is RunState.HELD and record.effects[0].requests == requests,
+                interval=0.005,
+            )
 
         await held(1)
         await log.resolve(run.id, "unsure", NotApplied(), by="ann", if_requests=1)

@@ -23,6 +23,7 @@ from support.matrix_harness import (
     unsafe,
     wrong,
 )
+from support.polling import eventually
 
 from effectlog import EffectLog, NotApplied
 
@@ -57,8 +58,7 @@ async def wait_for(found: Destinations, counts: dict[Cell, int]) -> None:
 async def all_succeeded(runs: dict[Cell, Any]) -> None:
     async with asyncio.timeout(30):
         for run in runs.values():
-            while (await run.record()).state != "succeeded":
-                await asyncio.sleep(0.02)
+            await eventually(run.record, lambda record: record.state == "succeeded")
 
 
 @pytest.mark.slow

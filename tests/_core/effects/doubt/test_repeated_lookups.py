@@ -1,11 +1,11 @@
 """Danger: the provider was down until the doubts were held, is back, and nobody can have it asked again: 300
 payments are looked up by hand."""
 
-import asyncio
 from pathlib import Path
 from typing import Any
 
 import pytest
+from support.polling import eventually
 from support.terminal import Terminal
 
 from effectlog import Applied, EffectLog, Retry, Unknown, durable_task, effect
@@ -66,8 +66,7 @@ async def test_held_doubts_are_looked_up_anew(each_store: str, tmp_path: Path, u
             await until(run, "held")
         done = terminal(each_store, tmp_path).inside("ask", __name__, "--effect", "ask.pay")
         assert (done.err, done.out) == ("", "3 doubts of ask.pay will be looked up by the workers\n")
-        while len(asked) < 6:
-            await asyncio.sleep(0.01)
+        await eventually(lambda: len(asked) >= 6)
         assert {len((await until(run, "held")).attempts) for run in runs} == {2}
         assert len(asked) == 6, "one more question each, as a budget of 0 has it"
         answer[:] = [Applied("found")]

@@ -9,6 +9,7 @@ from typing import Any
 
 import httpx
 import pytest
+from support.polling import eventually
 from support.released_builds import SECOND, environment_of
 
 from effectlog import Applied, EffectLog, NotApplied, Retry, RunRecord, durable_task, effect, operation_id
@@ -191,8 +192,7 @@ async def test_a_worker_of_an_earlier_build_does_not_send_it_again(
         await asyncio.to_thread(bank.wait_for_effects, 1)
         async with EffectLog(path, check_store=False) as log:
             (run,) = await log.list_runs()
-            while not (await run_of(log, run.id)).effects[0].error:
-                await asyncio.sleep(0.01)
+            await eventually(lambda: run_of(log, run.id), lambda record: record.effects[0].error)
         today.kill()
     done = subprocess.run(
         shop, cwd=tmp_path, env=environment_of(SECOND) | variables, stdout=subprocess.PIPE, check=True

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 from support.callers import transaction
+from support.polling import eventually
 
 from effectlog import (
     Applied,
@@ -88,8 +89,7 @@ async def test_the_operation_id_alone_names_a_doubt(each_store: str, until: Unti
 async def test_an_answer_that_is_early_or_late_is_told_so(log: EffectLog, until: Until) -> None:
     async with log.worker() as worker:
         run = await log.enqueue(buy, "answers late")
-        while not sent:
-            await asyncio.sleep(0.01)
+        await eventually(lambda: sent)
         with pytest.raises(NotInDoubt) as early:
             await log.resolve(operation_id=sent[0], answer=Applied("ch_1"), by="webhook")
         assert (early.value.reason, early.value.state, early.value.run_id) == (
@@ -141,9 +141,7 @@ async def test_a_transaction_never_keeps_the_row_of_an_executed_run(each_store: 
     """Or its heartbeats would stop for as long as the caller takes to commit."""
     async with EffectLog(each_store) as log, log.worker() as worker:
         run = await log.enqueue(linger)
-        async with asyncio.timeout(20):
-            while not await log.list_doubts():
-                await asyncio.sleep(0.01)
+        await eventually(log.list_doubts, timeout=20)
         async with transaction(each_store, commit=True) as connection:
             with pytest.raises(NotInDoubt) as refused:
                 await log.within(connection).resolve(operation_id=sent[0], answer=Applied("c"), by="webhook")

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
+from support.polling import eventually
 
 from effectlog import (
     Applied,
@@ -180,8 +181,8 @@ async def test_an_answer_that_the_run_has_acted_on_stays(log: EffectLog) -> None
     _deploy(str, goes_on=False)
     await run.retry()
     async with log.worker():
-        while (last := (await run.record()).attempts[-1]).outcome != "released":
-            await asyncio.sleep(0.01)
+        record = await eventually(run.record, lambda record: record.attempts[-1].outcome == "released")
+        last = record.attempts[-1]
     assert last.error is not None
     assert "Deploy a declaration that accepts it" in last.error.message
     assert (await run.record()).effects[0].result == 4711
@@ -251,8 +252,7 @@ async def test_a_run_that_goes_on_meanwhile_takes_the_right_answer_in_place(log:
         await _held(run)
         await _answer_without_the_code(log, run, "charge", 4711)
         await begun.wait()
-        while not await log.list_doubts(effect="charge"):
-            await asyncio.sleep(0.01)
+        await eventually(lambda: log.list_doubts(effect="charge"))
         await _answer_without_the_code(log, run, "charge", "ch_1")
         assert await run.result() == "ch_1"
     assert (sent.count("charge"), len((await run.record()).attempts)) == (1, 2)
@@ -317,7 +317,8 @@ async def test_a_fail_over_keeps_its_way_if_the_answer_is_corrected_beside_a_sib
         await _held(run)
         answered = True
         await _answer_without_the_code(log, run, "a", 4711)
-        while not any(one.key == "a" and one.in_doubt for one in (await run.record()).effects):
-            await asyncio.sleep(0.01)
+        await eventually(
+            run.record, lambda record: any(one.key == "a" and one.in_doubt for one in record.effects)
+        )
         await log.resolve(run.id, "a", NotApplied(), by="ann")
         assert await run.result(20) == "paid at the second call"

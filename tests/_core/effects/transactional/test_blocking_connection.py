@@ -15,6 +15,7 @@ import pytest
 from psycopg.rows import dict_row
 from support.forked import outcome, prepared
 from support.orders import insert, order, orders, set_hook
+from support.polling import eventually
 from support.postgres_commands import psql
 
 from effectlog import EffectLog, RunFailed, StoreError
@@ -126,8 +127,7 @@ async def test_an_idle_connection_is_closed(postgres: str, monkeypatch: pytest.M
     monkeypatch.setattr(blocking_pool, "IDLE_LIFETIME", 0.05)
     async with EffectLog(postgres) as log, psql(postgres) as other, asyncio.timeout(10):
         await log.run(order, "a")
-        while await other.fetchval(f"SELECT count(*) {SESSIONS}"):
-            await asyncio.sleep(0.01)
+        await eventually(lambda: other.fetchval(f"SELECT count(*) {SESSIONS}"), lambda count: not count)
 
 
 async def test_another_database_than_the_stores_is_refused_each_time(
@@ -169,8 +169,8 @@ async def test_a_forked_child_does_not_keep_its_dead_parents_locks(postgres: str
     parent = prepared().Process(target=killed_process.forks, args=(postgres, pipe), daemon=True)
     try:
         parent.start()
-        while parent.exitcode is None:  # ``join`` would wait for the child as well.
-            await asyncio.sleep(0.01)
+        # ``join`` would wait for the child as well.
+        await eventually(lambda: parent.exitcode is not None)
         assert parent.exitcode == -signal.SIGKILL
         async with psql(postgres) as other:
             await other.execute("SET LOCAL lock_timeout TO '30s'; LOCK TABLE orders")

@@ -22,6 +22,7 @@ from support.orders import (
     task_for,
     write,
 )
+from support.polling import eventually
 
 from effectlog import (
     ConfigurationError,
@@ -201,8 +202,9 @@ async def test_a_function_that_ends_its_transaction_is_stopped_or_held(effect_ur
         async with EffectLog(effect_url) as log:
             run = await log.enqueue(task_for(effect_url), "a")
             async with log.worker():
-                while (record := await run.record()).state in ("pending", "running"):
-                    await asyncio.sleep(0.01)
+                record = await eventually(
+                    run.record, lambda record: record.state not in ("pending", "running")
+                )
         assert record.state == "held"
         assert await orders(effect_url) == ["a"]
     else:

@@ -12,6 +12,7 @@ from typing import Any
 import psycopg
 import pytest
 from support.orders import books, is_awaited, orders
+from support.polling import eventually
 from support.postgres_commands import psql
 from support.proxy import Proxy
 
@@ -191,9 +192,11 @@ async def test_many_effects_share_the_pools_connections(either_url: str) -> None
         await asyncio.gather(*(log.run(PLAIN[is_awaited(either_url)], note_session) for _ in range(12)))
     sessions = await orders(either_url)
     assert (len(sessions), len(set(sessions))) == (12, 2)
-    async with psql(either_url) as other, asyncio.timeout(5):
-        while await other.fetchval(f"SELECT count(*) {SESSIONS}"):  # Closing the log has ended them.
-            await asyncio.sleep(0.01)
+    async with psql(either_url) as other:
+        # Closing the log has ended them.
+        await eventually(
+            lambda: other.fetchval(f"SELECT count(*) {SESSIONS}"), lambda count: not count, timeout=5
+        )
 
 
 async def test_an_exhausted_pool_uses_no_attempt(either_url: str) -> None:
@@ -203,12 +206,14 @@ async def test_an_exhausted_pool_uses_no_attempt(either_url: str) -> None:
         await other.execute("SELECT pg_advisory_lock(1)")  # The first run keeps the connection until then.
         runs = [await log.enqueue(task, INSERT, "SELECT pg_advisory_xact_lock(1)") for _ in range(2)]
         async with narrow.worker(tasks=[task]):
-            while not any(
-                one.error and "raise pool_size" in one.error.message
-                for record in await log.list_runs()
-                for one in record.attempts
-            ):
-                await asyncio.sleep(0.02)
+            await eventually(
+                log.list_runs,
+                lambda runs: any(
+                    one.error and "raise pool_size" in one.error.message
+                    for record in runs
+                    for one in record.attempts
+                ),
+            )
             await other.execute("SELECT pg_advisory_unlock(1)")
             await asyncio.gather(*(run.result(60) for run in runs))
     assert await orders(either_url) == ["a", "a"]

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.polling import eventually
 
 from effectlog import (
     Applied,
@@ -148,9 +149,7 @@ async def test_a_clients_keeper_does_not_hold_a_run_for_ever_and_is_named(
     monkeypatch.setattr(concurrent_work, "LEAVE_BEHIND_AFTER", 0.2)
     async with EffectLog(SqliteStore(tmp_path / "runs.db", clock=movable_clock)) as log:
         running = asyncio.create_task(log.run(makes_a_client))
-        async with asyncio.timeout(20):
-            while not await log.list_runs(state="waiting"):
-                await asyncio.sleep(0.01)
+        await eventually(lambda: log.list_runs(state="waiting"), timeout=20)
         movable_clock.advance(3601.0)
         assert await running == "woke"
         (run,) = await log.list_runs()
@@ -168,9 +167,7 @@ async def test_a_loop_that_begins_tasks_at_once_parks_as_well(tmp_path: Path) ->
     asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)  # type: ignore[attr-defined]
     async with EffectLog(tmp_path / "runs.db") as log, log.worker():
         run = await log.enqueue(naps)
-        async with asyncio.timeout(20):
-            while (await run.record()).state in ("pending", "running"):
-                await asyncio.sleep(0.01)
+        await eventually(run.record, lambda record: record.state not in ("pending", "running"), timeout=20)
         assert (await run.record()).state == "waiting"
 
 
@@ -220,6 +217,4 @@ async def test_a_person_learns_of_a_doubt_before_the_wait_and_not_after_it(tmp_p
         with pytest.raises(RunHeld):  # Tried again, and in doubt again.
             await run.result(20)
         await log.resolve(run.id, "risky", Applied(None), by="test")
-        async with asyncio.timeout(20):
-            while (await run.record()).state != "waiting":
-                await asyncio.sleep(0.01)
+        await eventually(run.record, lambda record: record.state == "waiting", timeout=20)

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 from support.forked import outcome
+from support.polling import eventually
 
 from effectlog import EffectLog, MarkKind, Run, durable_task, effect, signal, sleep
 from effectlog._base.model import AttemptOutcome, RunState
@@ -48,9 +49,12 @@ async def wakes() -> None:
 async def parked(log: EffectLog, count: int) -> None:
     """Wait until so many runs are parked."""
     store = log.run_service.engine.store
-    async with asyncio.timeout(60):
-        while (await log.run_service.engine.read(store.health()))["states"].get("waiting") != count:  # type: ignore[attr-defined]
-            await asyncio.sleep(0.05)
+    await eventually(
+        lambda: log.run_service.engine.read(store.health()),
+        lambda health: health["states"].get("waiting") == count,
+        timeout=60,
+        interval=0.05,
+    )
 
 
 @pytest.mark.slow
@@ -195,9 +199,11 @@ async def test_long_journals_that_wake_together_are_read_a_few_at_a_time(
     monkeypatch.setattr("effectlog.store.rules.claims.MOST_RECORDS", 12)
     async with log.worker(tasks=[wakes_with_a_journal]):
         runs = [await log.enqueue(wakes_with_a_journal) for _ in range(6)]
-        async with asyncio.timeout(20):
-            while {(await run.record()).state for run in runs} != {RunState.WAITING}:
-                await asyncio.sleep(0.01)
+
+        async def run_states():
+            return {(await run.record()).state for run in runs}
+
+        await eventually(run_states, lambda states: states == {RunState.WAITING}, timeout=20)
     await asyncio.sleep(1.2)  # All of them are due by now.
     claim = c.Claim("owner", "owner", 30.0, (c.TaskLimit(("wakes with a journal",)),), 100, suspects=True)
     taken = []

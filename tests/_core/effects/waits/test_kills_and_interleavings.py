@@ -17,6 +17,7 @@ import pytest
 import wait_app
 from support.crash_harness import is_locked
 from support.forked import prepared
+from support.polling import eventually
 from wait_app import delivered, follow_up, store_at
 
 from effectlog import EffectLog, MarkKind, Run, RunRecord
@@ -121,19 +122,17 @@ async def _is_stopped(process: Any, number: signals.Signals) -> None:
         await asyncio.to_thread(process.join, 60)
         assert process.exitcode == -number, "it did not come to this point"
         return
-    async with asyncio.timeout(60):
-        while psutil.Process(process.pid).status() != psutil.STATUS_STOPPED:
-            await asyncio.sleep(0.01)
+    await eventually(lambda: psutil.Process(process.pid).status() == psutil.STATUS_STOPPED, timeout=60)
 
 
 async def _reminded(run: Run[str]) -> None:
     """Until the deadline has passed, and the run waits without one."""
-    async with asyncio.timeout(60):
-        while True:
-            waiting = (await run.record()).waiting
-            if waiting is not None and waiting.kind is MarkKind.SIGNAL and waiting.until is None:
-                return
-            await asyncio.sleep(0.01)
+
+    async def has_no_deadline() -> bool:
+        waiting = (await run.record()).waiting
+        return waiting is not None and waiting.kind is MarkKind.SIGNAL and waiting.until is None
+
+    await eventually(has_no_deadline, timeout=60)
 
 
 # Danger: some order of answers, parks, kills, wake-ups, cancellations and retries leaves a run waiting for

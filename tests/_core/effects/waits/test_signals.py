@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.polling import eventually
 
 from effectlog import (
     ActionRefused,
@@ -86,9 +87,7 @@ async def reminds(order: str) -> str:
 
 
 async def waiting(run: Run[Any]) -> None:
-    async with asyncio.timeout(20):
-        while (await run.record()).state is not RunState.WAITING:
-            await asyncio.sleep(0.01)
+    await eventually(run.record, lambda record: record.state is RunState.WAITING, timeout=20)
 
 
 async def send(run: Run[Any], value: Any = None) -> RunState:
@@ -144,9 +143,7 @@ async def test_the_first_answer_stands_and_another_is_told(log: EffectLog) -> No
 async def test_a_deadline_that_passed_is_never_taken_back_by_a_late_answer(log: EffectLog) -> None:
     async with log.worker():
         run = await log.enqueue(reminds, "A")
-        async with asyncio.timeout(20):
-            while not seen:
-                await asyncio.sleep(0.01)
+        await eventually(lambda: seen, timeout=20)
         await send(run)
         assert await run.result(10) == "UPS"
     record = await run.record()
@@ -265,8 +262,7 @@ async def test_a_sender_that_has_not_committed_yet_is_neither_missed_nor_in_the_
 
     async with EffectLog(postgres_database, lease=3.0) as log, log.worker():
         run = await log.enqueue(follows_once_released, "A")
-        while not seen:
-            await asyncio.sleep(0.01)
+        await eventually(lambda: seen)
         async with transaction(postgres_database) as connection:
             await log.within(connection).send(run.id, delivered.key("A"), Delivery("UPS"), by="webhook")
             released.set()
@@ -285,9 +281,7 @@ async def test_a_wait_beside_the_body_sees_an_answer_in_its_place(log: EffectLog
 
     async with log.worker():
         run = await log.enqueue(waits_beside, "A")
-        async with asyncio.timeout(20):
-            while not (await run.record()).marks:
-                await asyncio.sleep(0.01)
+        await eventually(run.record, lambda record: record.marks, timeout=20)
         await send(run)
         assert await run.result(10) == "UPS"
         assert len((await run.record()).attempts) == 1

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.polling import eventually
 
 from effectlog import (
     AttemptOutcome,
@@ -47,9 +48,7 @@ def _nothing_seen() -> None:
 
 async def in_state(run: Run[Any], state: RunState) -> None:
     """Wait until the run is in this state."""
-    async with asyncio.timeout(20):
-        while (await run.record()).state is not state:
-            await asyncio.sleep(0.01)
+    await eventually(run.record, lambda record: record.state is state, timeout=20)
 
 
 @effect(key="note:{what}")
@@ -186,9 +185,7 @@ async def test_a_renamed_key_is_a_new_wait_and_that_is_told(
         key[0] = "new"
         movable_clock.advance(3601.0)
         async with log.worker():
-            async with asyncio.timeout(20):
-                while len((await run.record()).marks) < 2:
-                    await asyncio.sleep(0.01)
+            await eventually(run.record, lambda record: len(record.marks) >= 2, timeout=20)
             await in_state(run, RunState.WAITING)
         movable_clock.advance(3601.0)
         with pytest.warns(

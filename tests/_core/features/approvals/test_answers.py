@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from support.hidden_keys import is_hidden
+from support.polling import eventually
 
 from effectlog import (
     ActionRefused,
@@ -169,9 +170,7 @@ async def test_a_no_is_told_by_whom_and_why_and_stands_after_a_retry(log: Effect
 async def test_silence_is_a_no_and_wakes_the_run(log: EffectLog) -> None:
     async with log.worker():
         run = await log.enqueue(refunds, "7")
-        async with asyncio.timeout(30):
-            while not (record := await run.record()).state.ended:
-                await asyncio.sleep(0.05)
+        record = await eventually(run.record, lambda record: record.state.ended, timeout=30, interval=0.05)
         with pytest.raises(ActionRefused, match="expired"):
             await log.approve(run.id, "refund:7", by="ann")
     (question,) = record.questions

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 from support.callers import transaction
+from support.polling import eventually
 
 from effectlog import (
     ActionRefused,
@@ -104,14 +105,14 @@ async def test_an_approval_is_for_its_payment_whatever_comes_first(
         assert first.text == 'Refund "10" cents of "A"?'
         monkeypatch.setitem(globals(), "order_of_calls", ["B", "A"])
         await log.approve(run.id, "refund:A", by="ann")
-        async with asyncio.timeout(20):
-            while not (found := [q for q in await asked(run) if q.effect_key == "refund:B"]):
-                await asyncio.sleep(0.01)
+
+        async def questions_about_b():
+            return [q for q in await asked(run) if q.effect_key == "refund:B"]
+
+        found = await eventually(questions_about_b, timeout=20)
         assert (found[0].text, sent) == ('Refund "99999" cents of "B"?', [])
         await log.reject(run.id, "refund:B", by="ann")
-        async with asyncio.timeout(20):
-            while not (await run.record()).state.ended:
-                await asyncio.sleep(0.01)
+        await eventually(run.record, lambda record: record.state.ended, timeout=20)
         assert (await run.result(), sent) == (["refunded A"], [("A", 10)])
 
 
@@ -322,9 +323,7 @@ async def test_an_answer_in_a_transaction_lives_and_dies_with_it(
 
 
 async def _outcome(run: Run[Any]) -> Any:
-    async with asyncio.timeout(20):
-        while not (await run.record()).state.ended:
-            await asyncio.sleep(0.01)
+    await eventually(run.record, lambda record: record.state.ended, timeout=20)
     return await run.result()
 
 
@@ -349,9 +348,7 @@ async def test_an_approval_answers_no_doubt_and_a_decision_no_question(
         with pytest.raises(NotInDoubt, match="has to be approved, and nothing was sent"):
             await log.resolve(run.id, "doubtful", Applied(None), by="ann")
         await log.approve(run.id, "doubtful", by="ann")
-        async with asyncio.timeout(20):
-            while not await log.list_doubts():
-                await asyncio.sleep(0.01)
+        await eventually(log.list_doubts, timeout=20)
         await reached(run, "held")
         with pytest.raises(ActionRefused):
             await log.approve(run.id, "doubtful", by="bob")

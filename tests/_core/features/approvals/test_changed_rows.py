@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from sqlmodel import Field, Session, SQLModel, create_engine
+from support.polling import eventually
 
 from effectlog import EffectLog, QuestionRecord, Retry, Run, RunRecord, durable_task, effect
 from effectlog.codec import register
@@ -80,10 +80,7 @@ def buys() -> None:
 
 
 async def held(run: Run[Any]) -> RunRecord:
-    async with asyncio.timeout(30):
-        while (record := await run.record()).state != "held":
-            await asyncio.sleep(0.01)
-    return record
+    return await eventually(run.record, lambda record: record.state == "held", timeout=30)
 
 
 async def question(run: Run[Any]) -> QuestionRecord:

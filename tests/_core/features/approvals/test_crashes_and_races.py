@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 from approval_app import run_until_killed, settle
+from support.polling import eventually
 
 from effectlog import (
     ActionRefused,
@@ -174,9 +175,7 @@ async def test_an_answer_at_the_last_moment_counts_or_is_refused(log: EffectLog)
 
 async def _answer_near_the_end(log: EffectLog, run: Run[str], number: int) -> bool:
     """Approve it from 15 ms before its question expires to 15 ms after; whether that was accepted."""
-    async with asyncio.timeout(30):
-        while not (questions := (await run.record()).questions):
-            await asyncio.sleep(0.01)
+    questions = (await eventually(run.record, lambda record: record.questions, timeout=30)).questions
     assert questions[0].expires_at is not None
     left = questions[0].expires_at.timestamp() - log.run_service.engine.store.clock.wall()
     await asyncio.sleep(max(0.0, left + (number - 15) / 1000))
@@ -189,10 +188,7 @@ async def _answer_near_the_end(log: EffectLog, run: Run[str], number: int) -> bo
 
 async def _over(run: Run[Any]) -> RunRecord:
     """The record of a run that has ended; it may be held for a moment before what was decided is seen."""
-    async with asyncio.timeout(30):
-        while not (record := await run.record()).state.ended:
-            await asyncio.sleep(0.01)
-    return record
+    return await eventually(run.record, lambda record: record.state.ended, timeout=30)
 
 
 @pytest.mark.parametrize("answered_first", [True, False])

@@ -12,6 +12,7 @@ from typing import Any
 import anyio
 import pytest
 from asgiref.sync import async_to_sync
+from support.polling import eventually
 
 from effectlog import EffectLog, RunRecord, durable_task, effect
 from effectlog._core.attempt import concurrent_work
@@ -78,8 +79,7 @@ async def pays() -> None:
 async def test_a_body_that_goes_on_is_held(log: EffectLog, reached: Reached, way: str) -> None:
     async with log.worker():
         run = await (log.enqueue(pays_on_own_loop, way) if way else log.enqueue(pays))
-        while not (await run.record()).questions:
-            await asyncio.sleep(0.01)
+        await eventually(run.record, lambda record: record.questions)
         asked.set()
         await reached(run, "held")
     assert sent == []

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.polling import eventually
 
 from effectlog import (
     AttemptOutcome,
@@ -40,9 +41,7 @@ def _nothing_yet() -> None:
 
 
 async def in_state(run: Run[Any], state: RunState) -> None:
-    async with asyncio.timeout(20):
-        while (await run.record()).state is not state:
-            await asyncio.sleep(0.01)
+    await eventually(run.record, lambda record: record.state is state, timeout=20)
 
 
 @effect(key="send:{what}")

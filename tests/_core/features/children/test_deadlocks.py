@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from support.polling import eventually
 
 from effectlog import EffectLog, Retry, Run, RunFailed, RunState, current_log, durable_task
 from effectlog._core.features.children import wait
@@ -58,8 +59,11 @@ async def test_a_ring_whose_workers_died_before_they_saw_it_is_named(
         async with EffectLog(url) as log:
             first, second = await ring(log, "AB")
             async with log.worker(), asyncio.timeout(20):
-                while {(await run.record()).state for run in (first, second)} != {RunState.WAITING}:
-                    await asyncio.sleep(0.01)
+
+                async def run_states():
+                    return {(await run.record()).state for run in (first, second)}
+
+                await eventually(run_states, lambda states: states == {RunState.WAITING})
     async with EffectLog(url) as log:
         found = await examine(log.run_service, timedelta(days=7))
         assert set(found.ring) == {first.id, second.id}

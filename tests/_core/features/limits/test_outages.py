@@ -11,6 +11,7 @@ import pytest
 from support.dict_store import DictStore
 from support.new_store import new_store
 from support.on_each_store import reached
+from support.polling import eventually
 from support.side_by_side import until
 
 from effectlog import (
@@ -301,8 +302,7 @@ async def test_a_call_that_cannot_park_notices_the_resume(
     await log.pause_destination(BANK, by="ann")
     async with log.worker(tasks=[pays_beside]), asyncio.timeout(30):
         run = await log.enqueue(pays_beside)
-        while (await bank(log)).queue_until is None:
-            await asyncio.sleep(0.01)
+        await eventually(lambda: bank(log), lambda limit: limit.queue_until is not None)
         await log.resume_destination(BANK)
         await until(lambda: 0 in sent)
         gates["elsewhere"].set()
@@ -386,8 +386,10 @@ async def test_a_probe_that_was_not_applied_uses_no_attempt(
         for _ in range(3):
             parks = len((await reached(last, "waiting")).attempts)
             await probe(log, movable_clock)
-            while len((await reached(last, "waiting", "failed")).attempts) == parks:
-                await asyncio.sleep(0.01)
+            await eventually(
+                lambda: reached(last, "waiting", "failed"),
+                lambda record, parks=parks: len(record.attempts) != parks,
+            )
         errors.clear()
         await probe(log, movable_clock)
         await last.result(10)

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from support.failing_store import FailingStore, holds
 from support.own_log import log
+from support.polling import eventually
 
 from effectlog import (
     AttemptOutcome,
@@ -81,8 +82,7 @@ async def test_a_pause_holds_for_everybody_and_costs_no_attempt(log: EffectLog, 
     answers["first"] = [error]
     async with asyncio.timeout(20), log.worker(tasks=[ask_plain]):
         first = await log.enqueue(ask_plain, "first")
-        while not sent:
-            await asyncio.sleep(0.01)
+        await eventually(lambda: sent)
         await asyncio.sleep(0.1)
         second = await log.enqueue(ask_plain, "second")
         assert await second.result() == "second"
@@ -98,8 +98,7 @@ async def test_an_answer_that_is_no_pause_costs_an_attempt_as_ever(log: EffectLo
     answers["first"] = [TooManyRequestsError(500, "1")]
     async with asyncio.timeout(20), log.worker(tasks=[ask_plain]):
         run = await log.enqueue(ask_plain, "first")
-        while (await run.record()).state is not RunState.FAILED:
-            await asyncio.sleep(0.01)
+        await eventually(run.record, lambda record: record.state is RunState.FAILED)
 
 
 @effect(key="settled:{who}", destination=Destination("settled", settle=timedelta(0)))
@@ -234,8 +233,7 @@ async def test_look_ups_count_as_requests(tmp_path: Path) -> None:
     store.fail = note
     async with asyncio.timeout(20), EffectLog(store) as log, log.worker(tasks=[ask_looked_up]):
         run = await log.enqueue(ask_looked_up, "a")
-        while (await run.record()).state is not RunState.HELD:
-            await asyncio.sleep(0.02)
+        await eventually(run.record, lambda record: record.state is RunState.HELD)
     times = [at for _, at in sent]
     assert len(times) > 2
     assert all(later - asked_at[number] > 0.45 for number, later in enumerate(times[1:])), (asked_at, sent)

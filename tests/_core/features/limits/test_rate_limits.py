@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 import rate_app
+from support.polling import eventually
 
 from effectlog import EffectLog
 
@@ -43,9 +44,11 @@ class Crew:
 
     async def until_arrived(self, count: int) -> list[float]:
         """Wait until so many different runs have sent. Returns when each request arrived."""
-        async with asyncio.timeout(120):
-            while len({number for _, number, _ in rate_app.arrivals(self.counted)}) < count:
-                await asyncio.sleep(0.05)
+        await eventually(
+            lambda: len({number for _, number, _ in rate_app.arrivals(self.counted)}) >= count,
+            timeout=120,
+            interval=0.05,
+        )
         return [at for at, _, _ in rate_app.arrivals(self.counted)]
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from support.on_each_store import asked, reached
+from support.polling import eventually
 
 from effectlog import (
     EffectLog,
@@ -135,8 +136,7 @@ async def test_endless_work_beside_it_does_not_keep_the_slot(log: EffectLog, mon
 
 
 async def _found(log: EffectLog, task: Any, key: str) -> Run[Any]:
-    while not await log.list_runs(task=task, idempotency_key=key, values=False):
-        await asyncio.sleep(0.01)
+    await eventually(lambda: log.list_runs(task=task, idempotency_key=key, values=False))
     return await log.find_run(task, key)
 
 
@@ -347,8 +347,7 @@ async def test_the_run_goes_back_after_its_request_when_the_caller_ends(log: Eff
             outer.body.interrupt.__self__._time_out()
         elif end != "drain":
             await run.cancel(force=end == "force")
-        while guest.stop is None:
-            await asyncio.sleep(0.01)
+        await eventually(lambda: guest.stop is not None)
         free.set()
         await ending
         inner = await log.find_run(two_steps, "k")

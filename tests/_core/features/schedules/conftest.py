@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.polling import eventually
 
 from effectlog import EffectLog, RunState, ScheduleRecord, Task
 from effectlog.store.sqlite import SqliteStore
@@ -28,9 +29,13 @@ class Days:
 
     async def work(self, task: Task[..., Any, Any]) -> ScheduleRecord:
         """Let a worker open, make what is due, execute it, and leave."""
+
+        async def caught_up() -> bool:
+            schedule = await self.schedule(task)
+            return schedule.next_at.timestamp() > self.clock.wall() and not await self.open()
+
         async with asyncio.timeout(20), self.log.worker(tasks=[task]):
-            while (await self.schedule(task)).next_at.timestamp() <= self.clock.wall() or await self.open():
-                await asyncio.sleep(0.01)
+            await eventually(caught_up)
         return await self.schedule(task)
 
     async def open(self) -> list[RunState]:

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import tick_app
 from support.bare_store import store
+from support.polling import eventually
 
 from effectlog import EffectLog
 
@@ -44,8 +45,7 @@ async def test_a_kill_around_a_tick_leaves_both_or_neither(tmp_path: Path, point
         assert bool(made) == (point == "after")
         first = int((left.last_at or left.next_at).timestamp())
         async with asyncio.timeout(20), log.worker(tasks=[tick_app.task(1)]):
-            while len(found := await ticks_of(log)) < 3:
-                await asyncio.sleep(0.05)
+            found = await eventually(lambda: ticks_of(log), lambda found: len(found) >= 3, interval=0.05)
     assert found == every(1, found)
     assert found[0] == first, "the tick at which the process died is lost"
 

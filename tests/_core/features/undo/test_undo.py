@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from support.dict_store import Database, DictStore
 from support.on_each_store import asked, reached
+from support.polling import eventually
 
 from effectlog import (
     ActionRefused,
@@ -178,9 +179,8 @@ async def test_a_caller_of_once_waits_for_an_undo_that_takes_a_while(log: Effect
     async with log.worker():
         run = await log.enqueue(keyed)
         await reached(run, "waiting")
-        async with asyncio.timeout(20):
-            while not await log.list_runs(state="held"):  # The caller may park before the undo gets there.
-                await asyncio.sleep(0.01)
+        # The caller may park before the undo gets there.
+        await eventually(lambda: log.list_runs(state="held"), timeout=20)
         (doubt,) = await log.list_doubts()
         await log.resolve(doubt.run_id, "undo:book:hotel", Applied(None), by="ann")
         assert await run.result(20) == BOTH_UNDONE
@@ -692,8 +692,9 @@ async def test_cancel_and_undo_waits_for_the_end_of_the_attempt(log: EffectLog) 
         run = await log.enqueue(under_way)
         await asyncio.to_thread(begun.wait, 20)
         cancelling = asyncio.ensure_future(run.cancel(undo=True, by="ann"))
-        while not (await log.run_service.summary(run.id)).row.cancel_requested:
-            await asyncio.sleep(0.01)
+        await eventually(
+            lambda: log.run_service.summary(run.id), lambda summary: summary.row.cancel_requested
+        )
         assert not cancelling.done()
         free.set()
         assert await cancelling == "cancelled"

@@ -12,6 +12,7 @@ import aiosqlite
 import pytest
 from support.callers import AWAITED, BLOCKING, RolledBackError, from_asyncpg, from_sqlite3
 from support.orders import is_postgres, orders, ship
+from support.polling import eventually
 
 from effectlog import (
     ConfigurationError,
@@ -141,8 +142,7 @@ async def test_a_parent_that_lost_its_run_makes_nothing(postgres: str) -> None:
         LOGS.append(log)
         run = await log.enqueue(overtaken, postgres, [])
         async with log.worker():
-            while (await run.record()).state != "cancelled":
-                await asyncio.sleep(0.01)
+            await eventually(run.record, lambda record: record.state == "cancelled")
         assert await log.list_runs(task=ship) == []
     assert await orders(postgres) == []
 

@@ -15,6 +15,7 @@ import asyncpg
 import pytest
 from support.callers import AWAITED, BLOCKING, from_asyncpg
 from support.orders import ship
+from support.polling import eventually
 from support.postgres_server import Server, database_url
 
 from effectlog import ConfigurationError, EffectLog
@@ -148,7 +149,6 @@ async def caught_up(primary: Server, standby: Server) -> None:
     """Return once the standby has replayed what the primary has written by now."""
     first, second = await asyncpg.connect(primary.url), await asyncpg.connect(standby.url)
     until = await first.fetchval("SELECT pg_current_wal_lsn()::text")
-    while not await second.fetchval("SELECT pg_last_wal_replay_lsn() >= $1::text::pg_lsn", until):
-        await asyncio.sleep(0.01)
+    await eventually(lambda: second.fetchval("SELECT pg_last_wal_replay_lsn() >= $1::text::pg_lsn", until))
     await first.close()
     await second.close()

@@ -6,6 +6,7 @@ import asyncio
 from typing import Any
 
 import pytest
+from support.polling import eventually
 from support.postgres_commands import do, psql, running
 
 from effectlog import AttemptOutcome, RunState
@@ -34,8 +35,7 @@ async def test_a_parent_parks_between_the_snapshot_and_the_lock_of_its_childs_en
         await other.execute(f"SELECT pg_advisory_lock({GATE})")
         command = c.EndAttempt(child, AttemptOutcome.SUCCEEDED, RunState.SUCCEEDED, result=b"1")
         end = asyncio.create_task(do(ending, command))
-        while not await other.fetchval(WAITERS):
-            await asyncio.sleep(0.01)
+        await eventually(lambda: other.fetchval(WAITERS))
         async with other.transaction():  # As another parent or a heartbeat would.
             await other.execute(f"SELECT 1 FROM {postgres_schema}.runs WHERE id = $1 {lock}", child.run_id)
             await do(parking, c.EndAttempt(parent, AttemptOutcome.WAITED, RunState.WAITING, wait=wait))

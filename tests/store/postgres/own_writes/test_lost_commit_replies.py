@@ -8,7 +8,8 @@ import sys
 
 import asyncpg
 import pytest
-from support.postgres_commands import claim, create, do, finish, new_run, psql, running, start, until
+from support.polling import eventually
+from support.postgres_commands import claim, create, do, finish, new_run, psql, running, start
 from support.proxy import Proxy
 
 from effectlog import EffectLog, current_transaction, durable_task, effect
@@ -181,7 +182,7 @@ async def test_killed_backends_lose_and_double_nothing(
     async def kill() -> None:
         async with psql(postgres_url) as connection:
             for at in range(0, len(runs), 10):
-                await until(lambda at=at: created >= at, 30)  # type: ignore[misc]  # bound for each round
+                await eventually(lambda at=at: created >= at, timeout=30, interval=0.005)
                 await connection.execute(
                     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = "
                     "'effectlog' AND datname = current_database() AND state <> 'idle' ORDER BY random() "

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from support.polling import eventually
 from support.postgres_commands import claim, create, do, finish, new_run, psql, running, start
 from support.postgres_server import Server
 from support.ways import stored_at_once
@@ -82,8 +83,7 @@ async def _waits_for_a_lock(url: str) -> None:
         query = (
             "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"
         )
-        while not await looking.fetchval(query):
-            await asyncio.sleep(0.005)
+        await eventually(lambda: looking.fetchval(query), interval=0.005)
 
 
 @pytest.mark.parametrize("force", [False, True])

@@ -20,6 +20,7 @@ import pytest
 from support.callers import AWAITED, BLOCKING
 from support.order_tables import postgres
 from support.orders import ship
+from support.polling import eventually
 from support.postgres_commands import create, do, new_run, psql, running
 from support.round_trips import RoundTrips
 
@@ -49,9 +50,7 @@ async def listening(url: str, channel: str = "effectlog") -> AsyncIterator[async
 
 
 async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(30):
-        while not condition():
-            await asyncio.sleep(0.002)
+    await eventually(condition, timeout=30, interval=0.002)
 
 
 class Watched:
