@@ -181,7 +181,7 @@ def test_a_command_fails_on_what_is_stored(sample: Path, store: str, tmp_path: P
     terminal, runs = Terminal(tmp_path, store), expected(sample)["runs"]
     first = (
         "was up to date"
-        if sample.parent.name in ("b95408f", "ac49cf5", "9de017a", "24a55f9", "cd46339")
+        if sample.parent.name in ("b95408f", "ac49cf5", "9de017a", "24a55f9", "cd46339", "825bafc")
         else "is brought up to date by 00"
     )
     assert f"the schema {first}" in terminal.inside("migrate").out
