@@ -8,12 +8,12 @@ import contextvars
 import re
 import threading
 import uuid
-import warnings
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 from support.executing import executed, states
+from support.silence import no_warning
 
 from effectlog import (
     EffectLog,
@@ -97,8 +97,7 @@ def maps_without_bind() -> list[str]:
 
 
 async def test_a_pool_of_ones_own_journals_with_bind(log: EffectLog) -> None:
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
+    with no_warning():
         record = await executed(log, maps_with_bind)
     assert states(record) == {f"look:{n}": "completed" for n in range(8)}
     assert sorted(calls) == list(range(8))
@@ -124,8 +123,7 @@ async def aoutside() -> tuple[str, str]:
 
 
 async def test_outside_an_attempt_each_call_has_one_fresh_id_and_no_warning() -> None:
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
+    with no_warning():
         first, second, third = outside(), outside(), await aoutside()
     for pair in (first, second, third):
         assert pair[0] == pair[1] == str(uuid.UUID(pair[0]))

@@ -4,11 +4,11 @@ another one."""
 from __future__ import annotations
 
 import asyncio
-import warnings
 from pathlib import Path
 from typing import Any
 
 import pytest
+from support.silence import no_warning
 
 from effectlog import (
     ConfigurationError,
@@ -226,7 +226,6 @@ async def test_a_sync_function_on_a_loop_is_told_how_to_be_declared(effect_log: 
             current_log().sync.enqueue(keyed("never"), 1)
         told.append(refused)
 
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
+    with no_warning():
         await asyncio.to_thread(effect_log.sync.run, calls)
     assert told

@@ -215,6 +215,7 @@ def test_the_crash_matrix_hands_out_no_result_that_a_crash_loses() -> None:
         results.clear()
 
     crash_matrix(draws_once, faults=("crash", "stale owner"), setup=new_round)
+    assert len(set(results)) == 1
 
 
 # --- a caller that is cancelled meanwhile -------------------------------------------------------------------

@@ -2,12 +2,12 @@
 
 import asyncio
 import threading
-import warnings
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 from support.executing import executed, outcomes, states
+from support.silence import no_warning
 
 from effectlog import (
     EffectConflict,
@@ -96,8 +96,7 @@ def first_replays() -> str:
 
 
 async def test_a_replay_is_no_second_use(log: EffectLog) -> None:
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
+    with no_warning():
         record = await executed(log, first_replays)
     assert outcomes(record) == ["error", "succeeded"]
     assert calls == ["a"]

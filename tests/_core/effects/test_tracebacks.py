@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 from support.executing import executed
 
+import effectlog
 from effectlog import DecodingError, EffectLog, Retry, RunRecord, current_attempt, durable_task, effect
 from effectlog._base.error_info import describe
 from effectlog.codec import convert
@@ -62,17 +63,13 @@ def traceback_of(record: RunRecord) -> str:
     return record.error.traceback
 
 
-OURS = (
-    str(Path("effectlog", "call.py")),
-    str(Path("effectlog", "execution.py")),
-    str(Path("effectlog", "steps.py")),
-)
+OURS = str(Path(effectlog.__file__).with_name("_core"))
 
 
 @pytest.mark.parametrize("task", [is_broken, fails_alone])
 async def test_frames_of_effectlog_are_left_out_and_the_cause_is_kept(log: EffectLog, task: object) -> None:
     text = traceback_of(await executed(log, task))
-    assert not any(file in text for file in OURS)
+    assert OURS not in text
     for name in ("provider", "our_service", "Declined: no money", "LookupError: no answer"):
         assert name in text
     assert text.index("Declined: no money") < text.index("LookupError: no answer")
@@ -82,7 +79,7 @@ async def test_a_final_failure_ends_with_where_it_came_from_on_replay_too(log: E
     record = await executed(log, is_declined)
     assert len(record.attempts) == 2
     text = traceback_of(record)
-    assert not any(file in text for file in OURS)
+    assert OURS not in text
     assert text.index("in is_declined") < text.index("in provider")
     assert text.rstrip().endswith("Declined: no money")
     effect_error = record.effects[0].error

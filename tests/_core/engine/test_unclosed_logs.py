@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.silence import no_warning
 
 from effectlog import EffectLog, durable_task
 
@@ -83,8 +84,7 @@ def test_a_handle_or_a_worker_that_is_still_there_keeps_it_open(tmp_path: Path, 
 
     before = ours()
     held = [made()]
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
+    with no_warning():
         gc.collect()
         assert kept == "worker" or held[0].record().state == "pending"
     with collected():
@@ -93,8 +93,7 @@ def test_a_handle_or_a_worker_that_is_still_there_keeps_it_open(tmp_path: Path, 
 
 
 def test_a_closed_one_is_not_warned_of(tmp_path: Path) -> None:
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
+    with no_warning():
         for _ in range(2):
             with EffectLog(tmp_path / "o.db") as log:
                 log.sync.enqueue(task)

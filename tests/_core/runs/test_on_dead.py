@@ -7,7 +7,6 @@ import asyncio
 import os
 import subprocess
 import sys
-import warnings
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -16,6 +15,7 @@ import httpx
 import pytest
 from support.bare_store import log
 from support.polling import eventually
+from support.silence import no_warning
 
 from effectlog import EffectLog, EffectLogWarning, Retry, Run, RunFailed, durable_task, effect
 from effectlog._core.features.children.tree import aftermath
@@ -141,8 +141,7 @@ async def test_who_retries_learns_that_another_failure_refunds_again(
 
 async def test_who_only_tells_is_no_reason_to_warn(log: EffectLog, dead: Any) -> None:
     run = await dead(tells)
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
+    with no_warning():
         await run.retry()
 
 

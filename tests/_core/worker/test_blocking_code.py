@@ -11,6 +11,7 @@ import warnings
 
 import pytest
 from support.polling import eventually
+from support.silence import no_warning
 from support.worker_processes import Field
 from worker_app import blocking
 
@@ -103,8 +104,7 @@ async def test_code_that_holds_the_interpreter_ends_once(field: Field) -> None:
 
 @pytest.mark.paced
 async def test_code_short_of_a_third_of_the_lease_is_not_told(field: Field) -> None:
-    with warnings.catch_warnings():
-        warnings.simplefilter("error", EffectLogWarning)
+    with no_warning():
         async with EffectLog(field.db, lease=3.0) as log, log.worker():
             assert await (await log.enqueue(blocks_outside, 0.5)).result(10) == "blocked"
 

@@ -6,11 +6,11 @@ import gc
 import os
 import subprocess
 import sys
-import warnings
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from support.silence import no_warning
 
 from effectlog import ConfigurationError, EffectLog, StoreClosed, durable_task
 
@@ -44,8 +44,7 @@ def test_so_is_the_one_of_log_sync(log: EffectLog) -> None:
 
 
 async def test_whoever_tried_to_enter_it_has_heard_why_not(log: EffectLog) -> None:
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
+    with no_warning():
         with pytest.raises(StoreClosed):
             await log.worker().__aenter__()
         gc.collect()

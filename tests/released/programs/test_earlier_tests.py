@@ -147,7 +147,7 @@ def is_path(node: ast.stmt) -> bool:
 def statements(text: str) -> tuple[dict[str, str], set[str]]:
     """Return the ASTs of a file's tests by name, and of its other statements, less docstrings and imports.
 
-    Markers that only choose a lane are left out too, because CI runs a test with or without them.
+    A test's name and the markers that choose its lane are left out too, because they change no check.
     """
     module = ast.parse(text)
     for node in ast.walk(module):
@@ -158,6 +158,7 @@ def statements(text: str) -> tuple[dict[str, str], set[str]]:
         name = getattr(node, "name", "")
         if name.startswith(("test_", "Test")):
             node.decorator_list = [one for one in node.decorator_list if ast.unparse(one) not in OF_LANES]
+            node.name = ""
             tests[name] = ast.dump(node)
         elif not is_import(node) and not is_path(node):
             others.add(ast.dump(node))

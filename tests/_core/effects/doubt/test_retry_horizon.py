@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from support.silence import no_warning
 
 from effectlog import EffectLog, EffectLogWarning, Retry, durable_task, effect
 from effectlog._base.contract import Destination
@@ -58,8 +59,7 @@ def test_an_effects_own_retries_are_told_at_decoration() -> None:
     ],
 )
 def test_what_can_not_outlast_is_not_told(options: dict[str, Any]) -> None:
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
+    with no_warning():
         effect(key="send", name="keeps", **options)(lambda: None)
 
 

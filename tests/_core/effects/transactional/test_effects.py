@@ -4,7 +4,6 @@ is."""
 from __future__ import annotations
 
 import asyncio
-import sqlite3
 from collections.abc import Iterator
 from typing import Any
 
@@ -303,4 +302,3 @@ def test_declarations_that_contradict_it_are_refused() -> None:
 def test_outside_an_attempt_there_is_no_transaction() -> None:
     with pytest.raises(NotInAttempt, match="open a connection of your own"):
         write("a")
-    assert issubclass(sqlite3.Connection, object)

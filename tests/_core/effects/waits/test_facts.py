@@ -7,7 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from effectlog import ConfigurationError, EffectLog, Retry, RunFailed, durable_task, effect, fact
+from effectlog import (
+    ConfigurationError,
+    EffectLog,
+    Retry,
+    RunFailed,
+    current_attempt,
+    durable_task,
+    effect,
+    fact,
+)
 
 counter = itertools.count()
 
@@ -21,7 +30,7 @@ async def use(value: int) -> int:
 async def reads_a_fact(failing: list[bool]) -> int:
     value = fact("value", lambda: next(counter))
     await use(value)
-    if failing[0] and next(counter) % 2 == 0:
+    if failing[0] and current_attempt().number == 1:
         raise ValueError("once more")
     return value
 
@@ -49,6 +58,7 @@ async def test_a_fact_is_recorded_before_what_follows_from_it(log: EffectLog) ->
     (stored,) = await log.list_runs()
     record = await (await log.get_run(stored.id)).record()
     assert [effect.requests for effect in record.effects] == [1]
+    assert len(record.attempts) == 2
     assert record.marks[0].at <= record.effects[0].started_at
 
 
