@@ -1,11 +1,7 @@
-"""A support agent: a model decides which tools to call, and a refund waits until a person says yes.
+"""A support agent without a framework. A model chooses the tools, and a refund waits for approval.
 
-    python examples/agent_tools.py
-
-What the model answers is recorded, so after a crash it is not asked again and can't change its mind. Each
-tool call is an effect under its turn and its place in the answer: however often the loop is executed anew, it
-is made once. The model's own ids would not do, because some models count from one in each answer. No model is
-called here; `think` stands in for the client of one.
+The model's answers are recorded, so a resumed run makes the same tool calls. A tool call's key is its turn
+and position, because some models reuse their own call ids. `think` stands in for a model's client.
 """
 
 import asyncio
@@ -14,7 +10,7 @@ from inspect import signature
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from effectlog import EffectLog, EffectRejected, durable_task, effect, operation_id
+from effectlog import EffectLog, EffectRejected, RunHeld, durable_task, effect, operation_id
 
 MOST_TURNS = 10
 
@@ -46,7 +42,7 @@ async def find_order(place: str, order: str) -> str:
     return f"{order}: 1999 cents, lost on its way"
 
 
-@effect(key="tool:{place}", approval="Refund {cents} cents of {order}?")
+@effect(key="tool:{place}", in_doubt="resend", approval="Refund {cents} cents of {order}?")
 async def refund(place: str, order: str, cents: int) -> str:
     print(f"  {cents} cents of {order} refunded")
     return operation_id()  # A real provider gets it as the idempotency key.
@@ -55,8 +51,8 @@ async def refund(place: str, order: str, cents: int) -> str:
 TOOLS = {"find_order": find_order, "refund": refund}
 
 
-@durable_task
-async def answer_customer(question: str) -> str:
+@durable_task(key="ticket:{ticket}", retry="caller")
+async def answer_customer(ticket: int, question: str) -> str:
     messages = [question]
     for turn in range(MOST_TURNS):
         answer = await ask_model(turn, messages)
@@ -68,10 +64,10 @@ async def answer_customer(question: str) -> str:
 
 
 async def use(place: str, call: ToolCall) -> str:
-    """What the model is told of its call.
+    """Call a tool, and return the text for the model.
 
-    A call that can't be made is the model's mistake, and a no is an answer. Any other error ends the attempt:
-    whether the tool did its work is settled before the model hears of it, or it would just call it again.
+    Only an invalid call or a rejection is reported. Any other error leaves the task, because the tool may
+    have acted, and the model would call it again.
     """
     tool = TOOLS.get(call.tool)
     if tool is None:
@@ -84,6 +80,9 @@ async def use(place: str, call: ToolCall) -> str:
         return await tool(place, **call.arguments)
     except EffectRejected as error:
         return f"not allowed: {error.reason}"
+
+
+# The rest is the demonstration.
 
 
 async def think(messages: list[str]) -> Answer:
@@ -99,19 +98,18 @@ async def think(messages: list[str]) -> Answer:
 
 
 async def main(path: str) -> None:
-    async with EffectLog(path) as log, log.worker():
-        for approved in (True, False):
-            run = await log.enqueue(answer_customer, "Where is my parcel?")
-            while not (asked := await log.list_questions()):  # noqa: ASYNC110 - a person would look now and then
-                await asyncio.sleep(0.01)
-            print(asked[0].text)  # 'effectlog questions' and the page show it, too.
-            if approved:
-                await log.approve(run.id, asked[0].effect_key, by="ann@example.com")
-            else:
-                await log.reject(
-                    run.id, asked[0].effect_key, by="ann@example.com", reason="it arrived yesterday"
-                )
-            print(await run.result())
+    async with EffectLog(path) as log:
+        for ticket, approved in [(1, True), (2, False)]:
+            try:
+                await answer_customer(ticket, "Where is my parcel?")
+            except RunHeld as held:
+                (question,) = await log.list_questions()  # `effectlog questions` lists it too.
+                print(question.text)
+                if approved:
+                    await log.approve(held.run_id, question.effect_key, by="ann")
+                else:
+                    await log.reject(held.run_id, question.effect_key, by="ann", reason="it has arrived")
+            print(await answer_customer(ticket, "Where is my parcel?"))  # The same call resumes the run.
 
 
 if __name__ == "__main__":

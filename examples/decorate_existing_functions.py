@@ -1,80 +1,69 @@
-"""Make functions that you already have durable, without touching them.
+"""Make three existing functions durable, with one decorator each. Their bodies stay as they are.
 
-    python examples/decorate_existing_functions.py
-
-A process is killed between the charge and the mail. The same call goes on: the charge is replayed.
-(A kill *inside* the charge is what the other examples are about.)
+The first process dies inside the charge, after the bank has taken the money. This bank has no idempotency
+keys, so the next call holds the run until a person has checked. The card is charged once.
 """
 
 import os
-import signal
 import subprocess
 import sys
+from contextlib import chdir
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from effectlog import EffectLog, durable_task, effect
+from effectlog import Applied, EffectLog, RunHeld, durable_task, effect
+from effectlog.clients.failures import NOT_SENT
 
-# --- what you had: plain functions, which know nothing of effectlog ---------------------------------------
 
-
+@effect(key="charge", in_doubt="hold", not_applied=NOT_SENT)  # New.
 def charge_card(order: str, cents: int) -> str:
-    book(f"charged {order} {cents}")
+    request(f"charge {cents} cents as ch_{order}")
     return f"ch_{order}"
 
 
-def send_mail(order: str, charge_id: str) -> None:
-    book(f"mailed {order} {charge_id}")
+@effect(key="receipt", in_doubt="hold", not_applied=NOT_SENT)  # New.
+def send_receipt(charge_id: str) -> None:
+    request(f"mail a receipt for {charge_id}")
 
 
+@durable_task(key="order:{order}", retry="caller")  # New.
 def fulfil(order: str, cents: int) -> str:
     charge_id = charge_card(order, cents)
-    pack_parcel()
-    send_mail(order, charge_id)
+    send_receipt(charge_id)
     return charge_id
 
 
-def pack_parcel() -> None:
-    if os.environ.get("DIES_HERE"):
-        os.kill(os.getpid(), signal.SIGKILL)
+# The rest is the demonstration. A text file stands for the bank and the mail server.
+
+REQUESTS = Path("requests.txt")
 
 
-def book(line: str) -> None:
-    """The outside world of this example: a ledger on paper."""
-    with Path(os.environ["LEDGER"]).open("a", encoding="utf-8") as ledger:
-        ledger.write(f"{line}\n")
+def request(line: str) -> None:
+    with REQUESTS.open("a", encoding="utf-8") as file:
+        print(line, file=file)
+    if "crash" in sys.argv:
+        os._exit(9)  # Like a kill, this runs no clean-up.
 
 
-def read_ledger() -> list[str]:
-    return Path(os.environ["LEDGER"]).read_text(encoding="utf-8").splitlines()
-
-
-# --- what you add: one line each --------------------------------------------------------------------------
-
-charge_card = effect(key="charge:{order}")(charge_card)
-send_mail = effect(key="mail:{order}")(send_mail)
-fulfil = durable_task(key="order:{order}")(fulfil)
-
-
-def main(folder: str) -> None:
-    store = f"{folder}/orders.db"
-    os.environ["LEDGER"] = f"{folder}/ledger.txt"
-    mortal = os.environ | {"EFFECTLOG_STORE": store, "DIES_HERE": "1"}
-    first = subprocess.run([sys.executable, __file__, "A-42"], env=mortal, check=False)
-    print(f"the first call was killed by signal {-first.returncode}, after the charge and before the mail")
-    with EffectLog(store) as log:
-        print(f"the second call returned {fulfil('A-42', 1999)!r}")
-        print(f"the third call returned {fulfil('A-42', 1999)!r}")
-        (record,) = log.sync.list_runs()
-    print(f"attempts: {'; '.join(f'{attempt.number} {attempt.outcome}' for attempt in record.attempts)}")
-    for found in record.effects:
-        print(f"effect {found.key}: {found.requests} request, {found.state} in attempt {found.attempt}")
-    print(f"the outside world saw: {read_ledger()}")
+def recover() -> None:
+    with EffectLog("shop.db") as log:
+        try:
+            fulfil("A-42", 1999)
+        except RunHeld as held:
+            print("second call: held, because the card may have been charged")
+            # A person finds the charge at the bank, and records it. `effectlog resolve` does the same.
+            log.sync.resolve(held.run_id, "charge", Applied("ch_A-42"), by="ann")
+        print("third call:", fulfil("A-42", 1999))
+        print("fourth call:", fulfil("A-42", 1999))
+    print("requests:", REQUESTS.read_text(encoding="utf-8").splitlines())
 
 
 if __name__ == "__main__":
-    if sys.argv[1:]:
-        fulfil(sys.argv[1], 1999)  # The call as it was. Its store is the one in EFFECTLOG_STORE.
+    if "crash" in sys.argv:
+        with EffectLog("shop.db"):
+            fulfil("A-42", 1999)
     else:
-        with TemporaryDirectory() as folder:
-            main(folder)
+        with TemporaryDirectory() as folder, chdir(folder):
+            crashed = subprocess.run([sys.executable, __file__, "crash"], check=False)
+            print("first call: died with status", crashed.returncode)
+            recover()

@@ -1,111 +1,85 @@
-"""An e-mail over SMTP, which has no idempotency key: in doubt, a person decides.
+"""Wrap a mail that is sent with smtplib, so that a repeated job sends only the missing mails.
 
-    python examples/email_smtp.py
-
-Worker A is killed right after the mail server accepted. Nobody sends a second mail: the run is held, its
-Message-ID is looked for in the mailbox, and the answer lets the run go on. Talks to a real SMTP server
-(aiosmtpd) on this machine.
+The job starts three times: with the server down, with a mistyped address and a lost answer, and after both
+are fixed. Each customer gets one mail. The server is local, and delivers nothing.
 """
 
-import asyncio
-import os
-import signal
 import smtplib
 import socket
-import subprocess
-import sys
+from email import message_from_bytes
 from email.message import EmailMessage
 from tempfile import TemporaryDirectory
 from typing import Any
 
 from aiosmtpd.controller import Controller
 
-from effectlog import Applied, EffectLog, NotApplied, RunHeld, durable_task, effect
-from effectlog.clients.failures import NOT_SENT_SMTP, REFUSED_SMTP
+from effectlog import Applied, EffectLog, RunFailed, RunHeld, durable_task, effect
+from effectlog.clients.failures import NOT_SENT, REFUSED_SMTP
 from effectlog.clients.smtp import stamp
 from effectlog.destinations import SMTP
 
 
-@effect(
-    key="receipt:{order}",
-    destination=SMTP,
-    in_doubt="hold",
-    not_applied=(NOT_SENT_SMTP,),  # refused or not reached: sent again without asking anybody
-    final=(REFUSED_SMTP,),  # refused for good: not sent again
-)
+# Ignoring `to` lets a corrected address follow a refusal. SMTP can't recognise a repeat, so a doubt is held.
+@durable_task(key="receipt:{order}", retry="caller", ignore=["to"])
+@effect(key="mail", destination=SMTP, in_doubt="hold", not_applied=NOT_SENT, final=REFUSED_SMTP)
 def send_receipt(order: str, to: str) -> None:
     message = EmailMessage()
     message["From"], message["To"], message["Subject"] = "shop@example.com", to, f"Receipt for {order}"
     message.set_content("Thank you.")
-    stamp(message)  # The same Message-ID and Date on every attempt.
-    with smtplib.SMTP(
-        "127.0.0.1", int(os.environ["SMTP_PORT"]), local_hostname="localhost", timeout=10
-    ) as server:
-        server.send_message(message)
-    if os.environ.get("DIES_HERE"):
-        os.kill(os.getpid(), signal.SIGKILL)
+    with smtplib.SMTP(HOST, PORT, local_hostname="localhost", timeout=60) as server:
+        # A real server needs starttls() and login() here.
+        server.send_message(stamp(message))  # Puts the operation id into the Message-ID.
 
 
-@durable_task
-def fulfil(order: str, to: str) -> str:
-    send_receipt(order, to)
-    return f"{order} is done"
+def send_receipts(addresses: dict[str, str]) -> None:
+    for order, to in addresses.items():
+        try:
+            send_receipt(order, to)
+            print(order, "is sent")
+        except RunHeld:
+            print(order, "may have been sent")
+        except RunFailed as error:
+            print(order, "failed:", error.type_name)
 
 
-class Mailbox:
-    """What the mail server accepted."""
+# The rest is the demonstration.
 
-    def __init__(self) -> None:
-        self.ids: list[str] = []
+with socket.create_server(("127.0.0.1", 0)) as unused:
+    HOST, PORT = unused.getsockname()
+accepted = []
 
-    async def handle_DATA(self, _server: Any, _session: Any, envelope: Any) -> str:  # noqa: N802 - aiosmtpd's name
-        lines = envelope.content.decode().splitlines()
-        self.ids += [line.partition(": ")[2] for line in lines if line.startswith("Message-ID")]
+
+class MailServer:
+    async def handle_DATA(self, server: Any, _session: Any, envelope: Any) -> str:  # noqa: N802
+        message = message_from_bytes(envelope.content)
+        if message["To"].startswith("typo"):
+            return "550 No such user"
+        accepted.append(message)
+        if message["To"].startswith("flaky"):
+            server.transport.abort()  # The mail is accepted, but the answer is lost.
         return "250 OK"
 
 
-async def worker(store: str) -> None:
-    async with EffectLog(store) as log, log.worker(name="A"):
-        await asyncio.Event().wait()
+def main(log: EffectLog) -> None:
+    addresses = {"A-1": "ann@example.com", "A-2": "typo@example.com", "A-3": "flaky@example.com"}
+    print("The server is down.")
+    send_receipts(addresses)
 
+    print("The server is up.")
+    server = Controller(MailServer(), HOST, PORT, server_hostname="localhost", ready_timeout=30)
+    server.start()
+    send_receipts(addresses)
 
-def run_doomed_worker(store: str) -> None:
-    """Worker A in a process of its own, until it is killed."""
-    command, mortal = [sys.executable, __file__, store], {"DIES_HERE": "1"}
-    subprocess.run(command, env=os.environ | mortal, check=False)
-
-
-async def main(store: str, mailbox: Mailbox) -> None:
-    async with EffectLog(store) as log:
-        run = await log.enqueue(fulfil, "A-42", "someone@example.org")
-        await asyncio.to_thread(run_doomed_worker, store)
-        print(f"worker A was killed after the server accepted: {len(mailbox.ids)} mail")
-        async with log.worker(name="B"):
-            try:
-                await run.result()
-            except RunHeld as held:
-                print(f"worker B sent nothing; the run is held for {held.effect_keys[0]}")
-            (effect_record,) = (await run.record()).effects
-            found = [identity for identity in mailbox.ids if effect_record.operation_id in identity]
-            print(f"looking for its Message-ID in the mailbox: {'found' if found else 'not there'}")
-            answer = Applied(None) if found else NotApplied()
-            await log.resolve(
-                run.id, effect_record.key, answer, by="ann@example.com", evidence=f"mailbox: {found}"
-            )
-            print(f"decided, and the run goes on: {await run.result()}")
-    print(f"mails: {len(mailbox.ids)}, requests: {effect_record.requests}")
+    print("An operator corrects A-2's address, and finds A-3's Message-ID on the server.")
+    addresses["A-2"] = "bob@example.com"
+    (mail,) = log.sync.find_run(send_receipt, "receipt:A-3").record().effects
+    if any(mail.operation_id in message["Message-ID"] for message in accepted):
+        log.sync.resolve(operation_id=mail.operation_id, answer=Applied(None), by="ann")
+    send_receipts(addresses)
+    server.stop()
+    print("accepted:", *(message["To"] for message in accepted))
 
 
 if __name__ == "__main__":
-    if sys.argv[1:]:
-        asyncio.run(worker(sys.argv[1]))
-    else:
-        mailbox = Mailbox()
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
-        controller = Controller(mailbox, hostname="127.0.0.1", port=port)
-        controller.start()
-        os.environ["SMTP_PORT"] = str(port)
-        with TemporaryDirectory() as folder:
-            asyncio.run(main(f"{folder}/mails.db", mailbox))
-        controller.stop()
+    with TemporaryDirectory() as folder, EffectLog(f"{folder}/mail.db") as log:
+        main(log)

@@ -1,10 +1,9 @@
-"""A web shop in FastAPI: a worker in its lifespan, a webhook that settles doubts, and a desk for people.
+"""A FastAPI shop with a worker, a webhook that resolves doubts, and effectlog's web page behind a login.
 
     PAYMENTS_URL=… WEBHOOK_SECRET=… DESK_PASSWORD=… uvicorn --app-dir examples web_shop:app
 
-``web_shop_story.py`` plays a day of it. The payment provider takes no idempotency key: where its answer is
-lost, the order is held and nobody charges twice. The provider's webhook then says that the payment went
-through, or somebody at the desk does (``/desk``), and the order goes on.
+The payment provider has no idempotency keys, so a lost answer holds the order. The provider's webhook or a
+clerk at ``/desk`` then resolves the doubt. ``web_shop_story.py`` runs the shop against a local provider.
 """
 
 import hashlib
@@ -12,7 +11,7 @@ import hmac
 import os
 import secrets
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import httpx
@@ -20,14 +19,28 @@ from fastapi import FastAPI, HTTPException, Request, Response
 from fastapi.security import HTTPBasic
 from pydantic import BaseModel
 
-from effectlog import Applied, Destination, EffectLog, NotInDoubt, durable_task, effect, operation_id
-from effectlog.clients.failures import NOT_SENT_HTTPX
+from effectlog import (
+    Applied,
+    Destination,
+    EffectLog,
+    IdempotencyConflict,
+    NotInDoubt,
+    RunCancelled,
+    RunFailed,
+    RunHeld,
+    RunNotFound,
+    durable_task,
+    effect,
+    operation_id,
+)
+from effectlog.clients.failures import NOT_SENT
 from effectlog.ui import asgi
 
 PROVIDER = Destination("corner-bank", on_repeat="ignores", look_up="its webhooks name our reference")
 
 
-@effect(key="charge:{order}", destination=PROVIDER, in_doubt="hold", not_applied=(NOT_SENT_HTTPX,))
+@durable_task(name="charge", key="order:{order}")  # The worker retries it.
+@effect(key="charge", destination=PROVIDER, in_doubt="hold", not_applied=NOT_SENT)
 async def charge(order: str, cents: int) -> str:
     # The webhook brings the reference back, which is how it finds the payment.
     payment = {"operation": order, "cents": cents, "reference": operation_id()}
@@ -37,27 +50,17 @@ async def charge(order: str, cents: int) -> str:
     return payment_id
 
 
-@durable_task
-async def fulfil(order: str, cents: int) -> dict[str, str]:
-    return {"order": order, "payment": await charge(order, cents)}
-
-
 log = EffectLog(os.environ.get("SHOP_STORE", "shop.db"))
 
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    async with (
-        # Not made by the effect: whatever it does beside its request makes a doubt more likely.
-        httpx.AsyncClient() as app.state.payments,
-        log,
-        log.worker(concurrency=50, drain=20),
-    ):
-        yield  # On shutdown orders under way are finished; what takes longer than 20 s is released.
+    async with httpx.AsyncClient(timeout=30) as app.state.payments, log, log.worker(drain=8):
+        yield
 
 
 async def clerk(request: Request, action: str, name: str) -> str | None:
-    """Who is at the desk: asked for every page and every decision. An auditor only looks."""
+    """Return the user's name, or None to refuse the action. An auditor may only look."""
     login = await HTTPBasic()(request)  # The browser asks for a name and a password.
     password = os.environ["DESK_PASSWORD"].encode()
     if login is None or not secrets.compare_digest(login.password.encode(), password):
@@ -69,54 +72,54 @@ app = FastAPI(lifespan=lifespan)
 app.mount("/desk", asgi(log, authorize=clerk))
 
 
-class Order(BaseModel):
-    order: str
-    cents: int
+# In your application, check in both endpoints that the order belongs to the caller.
+@app.post("/orders/{order}", status_code=202)
+async def place_order(order: str, cents: int) -> dict[str, bool]:
+    try:
+        run = await log.enqueue(charge, order, cents)  # A second click finds the first run.
+    except IdempotencyConflict:
+        raise HTTPException(409, "This order has another amount.") from None
+    return {"created": run.created}
 
 
-@app.post("/orders", status_code=202)
-async def place_order(order: Order) -> dict[str, Any]:
-    task = fulfil.with_options(idempotency_key=f"order:{order.order}")  # Two clicks are one order.
-    run = await log.enqueue(task, order.order, order.cents)
-    return {"run": run.id, "new": run.created}
-
-
-@app.get("/orders/{run_id}")
-async def show_order(run_id: str) -> dict[str, Any]:
-    record = await (await log.get_run(run_id)).record()
-    return {"state": record.state, "result": record.result}
+@app.get("/orders/{order}")
+async def show_order(order: str) -> dict[str, Any]:
+    try:
+        run = await log.find_run(charge, f"order:{order}")
+    except RunNotFound:
+        raise HTTPException(404) from None
+    with suppress(TimeoutError, RunFailed, RunCancelled, RunHeld):  # The state reports these.
+        await run.result(timeout=20)
+    record = await run.record()
+    return {"state": record.state, "payment": record.result}
 
 
 class Event(BaseModel):
     id: str
     reference: str
-    order: str
     payment: str
 
 
 def signature(body: bytes) -> str:
-    """What the provider sends in its ``Signature`` header, made with a secret that it shares with the
-    shop."""
+    """Return the ``Signature`` header that the provider sends with this body."""
     secret = os.environ["WEBHOOK_SECRET"].encode()
     return hmac.new(secret, body, hashlib.sha256).hexdigest()
 
 
 @app.post("/webhooks/payments", status_code=204)
 async def payment_happened(request: Request) -> Response:
-    """What the provider calls after a payment.
-
-    Whoever can call it decides about money: the signature comes first.
-    """
+    """Record a payment that the provider reports. Verify the signature first."""
     body = await request.body()
-    # As bytes: texts that are not ASCII can't be compared, and anybody can send one.
+    # Compare bytes, because compare_digest raises for text that isn't ASCII.
     if not hmac.compare_digest(signature(body).encode(), request.headers.get("signature", "").encode()):
         return Response(status_code=401)
     event = Event.model_validate_json(body)
     answer, evidence = Applied(event.payment), f"webhook {event.id}"
     try:
         await log.resolve(operation_id=event.reference, answer=answer, by="webhook", evidence=evidence)
-    except NotInDoubt as known:
-        # The usual case: the charge's own answer was there first. While that is still awaited the provider
-        # should say it again later, because the answer may yet be lost.
-        return Response(status_code=409 if known.reason == "being executed" else 204)
+    except NotInDoubt as error:
+        if error.reason == "being executed":  # The answer may yet be lost, so have the event delivered again.
+            return Response(status_code=409)
+    except RunNotFound:
+        pass  # Another system made this payment, or its run was purged.
     return Response(status_code=204)

@@ -1,30 +1,51 @@
-"""One trace across two workers: the first is killed while the mail service has just accepted, the second
-goes on.
+"""Trace one order across two workers. The first dies while it mails the receipt, and the second resumes.
 
-``python examples/tracing [FOLDER] [--spans]`` starts a stand-in for a collector and two workers as processes
-of their own, exports over OTLP and to the console, and draws what the collector got into FOLDER (this one by
-default); with ``--spans`` it also writes down what that was. Needs the packages of effectlog's ``dev`` extra.
+Copy ``sdk.py``, which sets up OpenTelemetry. The tasks in ``shop.py`` then get their spans from effectlog.
+This script collects the spans over OTLP, and writes ``spans.json`` and ``trace.svg`` to the current folder.
 """
-
-from __future__ import annotations
 
 import json
 import sys
 from pathlib import Path
+from subprocess import PIPE, Popen
+from tempfile import TemporaryDirectory
 
+import shop
+from collector import Collector
 from drawing import draw
-from story import trace_once
+from opentelemetry.trace import SpanKind
+from sdk import set_up
+
+from effectlog import EffectLog
 
 
-def main(target: Path, *, keep_spans: bool) -> None:
-    spans = trace_once()
-    if keep_spans:
-        (target / "spans.json").write_text(json.dumps(spans, indent=1), encoding="utf-8")
-    for kind in ("svg", "png"):
-        draw(spans, target / f"trace.{kind}")
-    print(f"{len(spans)} spans of {len({span['trace'] for span in spans})} trace; drawn in {target}")
+def start_worker(*arguments: str) -> Popen[str]:
+    """Start a process and wait for its imports, so that they don't stretch the trace."""
+    command = [sys.executable, Path(__file__).with_name("worker.py"), *arguments]
+    process = Popen(command, stdin=PIPE, stdout=PIPE, text=True)
+    print(process.stdout.readline(), end="")
+    return process
+
+
+def play(store: str, collector: str) -> None:
+    provider = set_up("shop", collector)
+    with (
+        EffectLog(store) as log,
+        start_worker("worker A", store, collector, "crash") as first,
+        start_worker("worker B", store, collector) as second,
+    ):
+        with shop.tracer.start_as_current_span("POST /orders", kind=SpanKind.SERVER):
+            run = log.sync.enqueue(shop.fulfil, "A-42", 1999)
+        print(first.communicate("A-42")[0], end="")
+        print("worker A died with status", first.returncode)
+        print(second.communicate("A-42")[0], end="")
+        print("result:", run.result(timeout=60))
+    provider.shutdown()
 
 
 if __name__ == "__main__":
-    folders = [argument for argument in sys.argv[1:] if argument != "--spans"]
-    main(Path(folders[0]) if folders else Path(__file__).parent, keep_spans="--spans" in sys.argv)
+    with Collector() as collector, TemporaryDirectory() as folder:
+        play(f"{folder}/shop.db", collector.url)
+    Path("spans.json").write_text(json.dumps(collector.spans, indent=1), encoding="utf-8")
+    draw(collector.spans, Path("trace.svg"))
+    print(len(collector.spans), "spans are in spans.json and trace.svg")

@@ -55,9 +55,9 @@ def read(body: bytes) -> Spans:
     """The spans of one export request, as plain values."""
     request = ExportTraceServiceRequest.FromString(body)
     return [
-        _span(span, _attributes(resource.resource.attributes)["service.name"])
-        for resource in request.resource_spans
-        for scope in resource.scope_spans
+        _span(span, _attributes(batch.resource.attributes)["service.name"])
+        for batch in request.resource_spans
+        for scope in batch.scope_spans
         for span in scope.spans
     ]
 

@@ -77,7 +77,7 @@ def tree(spans: list[dict[str, Any]]) -> Rows:
 
 
 def draw(spans: list[dict[str, Any]], target: Path) -> None:
-    """Draw into a file; its ending says as what."""
+    """Draw the spans into an SVG file."""
     rows = tree(brought_together(spans))
     begin = min(span["start"] for _, span in rows)
     end = max(span["end"] for _, span in rows)
@@ -86,8 +86,7 @@ def draw(spans: list[dict[str, Any]], target: Path) -> None:
         for row, (depth, span) in enumerate(rows):
             _draw_row(axes, -row, depth, span, begin, end - begin)
         _dress(axes, len(rows), end - begin)
-        metadata = {"Date": None} if target.suffix == ".svg" else None
-        figure.savefig(target, dpi=140, bbox_inches="tight", metadata=metadata)
+        figure.savefig(target, bbox_inches="tight", metadata={"Date": None})
         plt.close(figure)
 
 

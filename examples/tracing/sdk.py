@@ -1,5 +1,4 @@
-"""What any application does to see its traces: one provider, a batching OTLP exporter, and the console
-beside it."""
+"""Set up OpenTelemetry's SDK, with one exporter for a collector and one for the console."""
 
 from __future__ import annotations
 
@@ -16,9 +15,9 @@ def set_up(service: str, collector: str) -> TracerProvider:
     """Send this process's spans to the collector's address and print a line of each."""
     provider = TracerProvider(resource=Resource.create({"service.name": service}))
     exporter = OTLPSpanExporter(endpoint=f"{collector}/v1/traces")
-    provider.add_span_processor(BatchSpanProcessor(exporter, schedule_delay_millis=50))
+    provider.add_span_processor(BatchSpanProcessor(exporter))
     console = ConsoleSpanExporter(formatter=_line(service))
-    provider.add_span_processor(BatchSpanProcessor(console, schedule_delay_millis=50))
+    provider.add_span_processor(BatchSpanProcessor(console))
     trace.set_tracer_provider(provider)
     return provider
 

@@ -1,11 +1,5 @@
-"""One worker process: ``python worker.py NAME STORE COLLECTOR``.
+"""A worker process. It reads an order's id from its input, and works until that order is shipped."""
 
-With DIES set it is killed in the middle of an effect.
-"""
-
-from __future__ import annotations
-
-import asyncio
 import sys
 
 import shop
@@ -13,16 +7,13 @@ from sdk import set_up
 
 from effectlog import EffectLog
 
-
-async def main(name: str, store: str, collector: str) -> None:
-    provider = set_up(name, collector)
-    print(f"{name} is there", flush=True)
-    sys.stdin.readline()
-    async with EffectLog(store, lease=3.0) as log:
-        shop.log = log
-        await log.worker(name=name).serve()
-    provider.shutdown()
-
-
 if __name__ == "__main__":
-    asyncio.run(main(*sys.argv[1:]))
+    name, store, collector = sys.argv[1:4]
+    provider = set_up(name, collector)
+    with EffectLog(store) as log:
+        print(name, "is ready", flush=True)
+        order = input()
+        with log.sync.worker(name=name):
+            log.sync.find_run(shop.fulfil, f"order:{order}").result(timeout=60)
+            log.sync.find_run(shop.ship, f"ship:{order}").result(timeout=60)
+    provider.shutdown()

@@ -1,4 +1,4 @@
-"""Danger: the example fingerprints the whole history in every turn, and its copies take quadratic time."""
+"""The example agent doesn't fingerprint its history in each turn, which would take quadratic time."""
 
 import asyncio
 from pathlib import Path
@@ -13,7 +13,7 @@ async def test_the_history_is_not_fingerprinted(log, monkeypatch):
     from agent_tools import answer_customer
 
     with pytest.raises(RunHeld):
-        await log.run(answer_customer, "Where is my parcel?")
+        await log.run(answer_customer, 1, "Where is my parcel?")
     (run,) = await log.list_runs()
     stored = await asyncio.wrap_future(log._runtime.engine.call(log._runtime.engine.store.get(run.id)))
     assert ["messages" in one.fingerprints for one in stored.effects if one.key.startswith("model")] == [

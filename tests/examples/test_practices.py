@@ -1,14 +1,15 @@
-"""Danger: somebody copies an example whose sync effect blocks a worker's loop, or whose effect builds its
-client.
+"""Code that users copy follows the manual, uses nothing that Windows lacks, and has its packages listed.
 
-The first keeps every other run of the worker waiting; the second makes a doubt more likely, because
-whatever an effect does beside its request widens the time in which a kill leaves one.
+A sync effect in an async task blocks the worker's other runs. An effect that builds its client lengthens the
+time in which a kill leaves a doubt.
 """
 
 from __future__ import annotations
 
 import ast
 import re
+import shlex
+import sys
 from pathlib import Path
 
 import pytest
@@ -58,11 +59,11 @@ def harm(code: str) -> list[str]:
 
 
 @pytest.mark.parametrize("where", [*CODE, *PAPERS])
-def test_what_people_copy_does_neither(where: str) -> None:
+def test_no_effect_blocks_the_loop_or_builds_its_client(where: str) -> None:
     assert harm({**CODE, **PAPERS}[where]) == []
 
 
-def test_both_are_found() -> None:
+def test_a_blocking_effect_and_a_built_client_are_found() -> None:
     code = """
 @effect(key="a")
 def sends():
@@ -85,3 +86,79 @@ async def task():
         "awaited builds boto3.client",
     ]
     assert sum(code.count("@effect") for code in [*CODE.values(), *PAPERS.values()]) > 10
+
+
+@pytest.mark.parametrize("where", CODE)
+def test_an_example_names_its_keys_and_policies_and_never_sleeps(where: str) -> None:
+    tree = ast.parse(CODE[where])
+    for name, option in {"durable_task": "key=", "effect": "in_doubt="}.items():
+        for function in decorated(tree, name):
+            (decorator,) = (one for one in map(ast.unparse, function.decorator_list) if one.startswith(name))
+            assert option in decorator, function.name
+    assert not {"time.sleep", "asyncio.sleep"} & names(CODE[where])
+
+
+def imports(code: str) -> set[str]:
+    return {
+        f"{node.module}.{alias.name}" if isinstance(node, ast.ImportFrom) else alias.name
+        for node in ast.walk(ast.parse(code))
+        if isinstance(node, ast.Import | ast.ImportFrom)
+        for alias in node.names
+    }
+
+
+def names(code: str) -> set[str]:
+    """Return the code's imports, dotted names and keyword arguments."""
+    nodes = ast.walk(ast.parse(code))
+    return imports(code) | {ast.unparse(one) for one in nodes if isinstance(one, ast.Attribute | ast.keyword)}
+
+
+NOT_PORTABLE = re.compile(
+    r"(signal|fcntl|grp|pty|pwd|resource|termios|tty)(\.|$)"
+    r"|os\.(?!(environ|_exit|getpid|path)\b)"  # Much of `os` is missing, so this lists what is allowed.
+    r"|.*\.(send_signal|add_signal_handler|add_reader|AF_UNIX|SO_REUSEPORT|tzset)$"
+    r"|(pass_fds|preexec_fn|process_group|start_new_session)="
+)
+
+
+@pytest.mark.parametrize("where", CODE)
+def test_an_example_uses_nothing_that_windows_lacks(where: str) -> None:
+    assert list(filter(NOT_PORTABLE.match, names(CODE[where]))) == []
+
+
+@pytest.mark.parametrize(
+    "code", ["from signal import SIGKILL", "os.fork()", "child.send_signal(19)", "Popen(it, pass_fds=[3])"]
+)
+def test_a_call_that_windows_lacks_is_found(code: str) -> None:
+    assert any(map(NOT_PORTABLE.match, names(code)))
+
+
+PROVIDED_BY = {
+    "effectlog.ui": ".[ui]",
+    "effectlog.web": ".[web]",
+    "effectlog": ".",
+    "opentelemetry.trace": ".",
+    "opentelemetry.sdk": "opentelemetry-sdk",
+    "opentelemetry.proto": "opentelemetry-exporter-otlp-proto-http",
+    "opentelemetry.exporter.otlp.proto.http": "opentelemetry-exporter-otlp-proto-http",
+}
+"""What pip must install for a module, where that isn't the module's name. The first match counts."""
+
+
+def packages(files: set[Path]) -> set[str]:
+    needed = {
+        next((PROVIDED_BY[start] for start in PROVIDED_BY if name.startswith(start)), name.split(".")[0])
+        for file in files
+        for name in imports(file.read_text(encoding="utf-8"))
+    }
+    return needed - sys.stdlib_module_names - {file.stem for file in files}
+
+
+def test_the_page_installs_exactly_what_each_example_imports() -> None:
+    page, listed = (ROOT / "docs" / "examples.md").read_text(encoding="utf-8"), set()
+    for row, arguments in re.findall(r"^(\|.*)`pip install -e (.*)` \|$", page, re.MULTILINE):
+        places = [ROOT / link for link in re.findall(r"\(\.\./(examples/.*?)\)", row)]
+        files = {file for place in places for file in (place.glob("*.py") if place.is_dir() else [place])}
+        assert {".", *shlex.split(arguments)} == packages(files), row
+        listed |= files
+    assert listed == {ROOT / name for name in CODE}

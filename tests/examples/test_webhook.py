@@ -1,4 +1,4 @@
-"""Danger: a provider's webhook that comes too early is thanked and forgotten, so the doubt stays for ever."""
+"""The shop's endpoints charge an order once, and its webhook resolves only a signed event's doubt."""
 
 import hashlib
 import hmac
@@ -33,7 +33,7 @@ def shop(
 
 
 def event(reference: str) -> dict[str, str]:
-    return {"id": "evt_1", "reference": reference, "order": "A-1", "payment": "effect-1"}
+    return {"id": "evt_1", "reference": reference, "payment": "effect-1"}
 
 
 def reference(provider: CountingDestination) -> str:
@@ -42,48 +42,60 @@ def reference(provider: CountingDestination) -> str:
     return str(payment.body["reference"])
 
 
-def order(shop: httpx.Client) -> str:
-    return str(shop.post("/orders", json={"order": "A-1", "cents": 500}).json()["run"])
+def order(shop: httpx.Client) -> None:
+    assert shop.post("/orders/A-1?cents=500").status_code == 202
 
 
-def test_too_early_is_told_to_come_back_and_then_decides(
+def state(shop: httpx.Client) -> str:
+    return str(shop.get("/orders/A-1").json()["state"])
+
+
+def test_an_unknown_order_gets_404_and_another_amount_409(shop: httpx.Client) -> None:
+    assert shop.get("/orders/A-1").status_code == 404
+    order(shop)
+    assert shop.post("/orders/A-1?cents=5").status_code == 409
+
+
+def test_an_early_event_gets_409_and_its_repeat_resolves_the_doubt(
     shop: httpx.Client, provider: CountingDestination
 ) -> None:
     provider.next_request(Fault(delay_after=60, lose=True))
-    run = order(shop)
-    told = event(reference(provider))
-    assert web_shop_story.announce(shop, told) == 409
+    order(shop)
+    paid = event(reference(provider))
+    assert web_shop_story.announce(shop, paid) == 409
     provider.release()
-    web_shop_story.wait_for(shop, run, "held")
-    assert web_shop_story.announce(shop, told) == 204
-    assert web_shop_story.wait_for(shop, run, "succeeded")["result"]["payment"] == "effect-1"
+    assert state(shop) == "held"
+    assert web_shop_story.announce(shop, paid) == 204
+    assert shop.get("/orders/A-1").json() == {"state": "succeeded", "payment": "effect-1"}
     assert (len(provider.requests()), len(provider.effects())) == (1, 1)
 
 
-def test_what_is_known_already_is_thanked_for(shop: httpx.Client, provider: CountingDestination) -> None:
-    run = order(shop)
-    web_shop_story.wait_for(shop, run, "succeeded")
+def test_an_event_for_a_recorded_payment_gets_204(shop: httpx.Client, provider: CountingDestination) -> None:
+    order(shop)
+    assert state(shop) == "succeeded"
     assert web_shop_story.announce(shop, event(reference(provider))) == 204
     assert len(provider.effects()) == 1
 
 
-def test_what_is_not_ours_decides_nothing(shop: httpx.Client, provider: CountingDestination) -> None:
-    provider.lose_next_answer()
-    run = order(shop)
-    web_shop_story.wait_for(shop, run, "held")
-    assert web_shop_story.announce(shop, event("some other shop's payment")) == 204
-    assert web_shop_story.wait_for(shop, run, "held", "succeeded")["state"] == "held"
-
-
-def test_what_the_provider_did_not_sign_decides_nothing(
+def test_an_unknown_reference_gets_204_and_resolves_nothing(
     shop: httpx.Client, provider: CountingDestination
 ) -> None:
-    """Whoever finds the address could have orders taken for paid."""
     provider.lose_next_answer()
-    run = order(shop)
-    web_shop_story.wait_for(shop, run, "held")
-    told = event(reference(provider))
-    forged = hmac.new(b"a guess", json.dumps(told).encode(), hashlib.sha256).hexdigest()
+    order(shop)
+    assert state(shop) == "held"
+    for foreign in ("some other shop's payment", "5f2c81d4-93a7-5e06-b1d8-4c7a20e9f365"):
+        assert web_shop_story.announce(shop, event(foreign)) == 204
+    assert state(shop) == "held"
+
+
+def test_a_bad_signature_gets_401_and_resolves_nothing(
+    shop: httpx.Client, provider: CountingDestination
+) -> None:
+    provider.lose_next_answer()
+    order(shop)
+    assert state(shop) == "held"
+    paid = event(reference(provider))
+    forged = hmac.new(b"a guess", json.dumps(paid).encode(), hashlib.sha256).hexdigest()
     for headers in ({}, {"Signature": ""}, {"Signature": forged}, {"Signature": b"\xe9"}):
-        assert shop.post("/webhooks/payments", json=told, headers=headers).status_code == 401
-    assert web_shop_story.wait_for(shop, run, "held", "succeeded")["state"] == "held"
+        assert shop.post("/webhooks/payments", json=paid, headers=headers).status_code == 401
+    assert state(shop) == "held"

@@ -6,22 +6,18 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import runpy
 import subprocess
 import sys
-from pathlib import Path
 from typing import Any
 
 import killed_worker
 import pytest
-from support import APPS, ROOT
+from support import APPS
 from support.ghost import Ghost
 from support.telemetry_seen import Seen, attributes, events
 
 from effectlog import EffectLog, telemetry
 from effectlog.store import commands as c
-
-EXAMPLE = ROOT / "examples" / "tracing"
 
 
 async def killed(store: str) -> list[dict[str, Any]]:
@@ -93,7 +89,9 @@ async def test_the_next_process_goes_on_in_the_trace_of_the_killed_one(store: st
     assert seen.total("effectlog.attempts", outcome="expired") == 1
 
 
-async def test_a_run_that_nobody_traced_stays_in_the_killed_ones_trace(store: str, seen: Seen) -> None:
+async def test_a_run_enqueued_without_a_span_resumes_in_the_killed_attempts_trace(
+    store: str, seen: Seen
+) -> None:
     async with EffectLog(store) as log:
         telemetry.configure()  # As for a schedule's tick.
         run = await log.enqueue(killed_worker.two)
@@ -131,56 +129,3 @@ async def test_an_owner_that_may_only_be_paused_keeps_its_span(store: str, seen:
     assert attributes(written, "attempt", "outcome") == [1, "expired"]
     assert (written.attributes or {})["messaging.client.id"] == "paused worker"
     assert events(second) == ["expired", "resent"]
-
-
-WANTED = [
-    "POST /orders SERVER shop",
-    "  enqueue shop.fulfil PRODUCER shop",
-    "    attempt shop.fulfil CONSUMER worker A",
-    "      payment INTERNAL worker A",
-    "        effect shop.charge CLIENT worker A",
-    "          POST payments CLIENT worker A",
-    "      effect shop.mail_receipt CLIENT worker A",
-    "        POST mail CLIENT worker A",
-    "    attempt shop.fulfil CONSUMER worker B",
-    "      payment INTERNAL worker B",
-    "      effect shop.mail_receipt CLIENT worker B",
-    "        POST mail CLIENT worker B",
-    "      enqueue shop.ship PRODUCER worker B",
-    "        attempt shop.ship CONSUMER worker B",
-    "          effect shop.order_parcel CLIENT worker B",
-    "            POST parcels CLIENT worker B",
-]
-
-
-@pytest.mark.slow
-def test_the_example_is_one_trace_over_otlp(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    ended = subprocess.run(
-        [sys.executable, str(EXAMPLE), str(tmp_path), "--spans"],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert ended.returncode == 0, ended.stderr
-    assert (tmp_path / "trace.svg").stat().st_size > 0
-    assert (tmp_path / "trace.png").stat().st_size > 0
-    spans = json.loads((tmp_path / "spans.json").read_text(encoding="utf-8"))
-
-    monkeypatch.syspath_prepend(str(EXAMPLE))
-    drawing = runpy.run_path(str(EXAMPLE / "drawing.py"))
-    rows = drawing["tree"](drawing["brought_together"](spans))
-    told = [f"{'  ' * depth}{span['name']} {span['kind']} {span['service']}" for depth, span in rows]
-    assert told == WANTED
-    assert len({span["trace"] for span in spans}) == 1
-    failed = [span for span in spans if span["status"] == "ERROR"]
-    assert {span["name"] for span in failed} == {"attempt shop.fulfil", "effect shop.mail_receipt"}
-    assert {span["attributes"]["effectlog.attempt"] for span in failed} == {1}
-    _, again = [span for span in spans if span["name"] == "attempt shop.fulfil"]
-    (enqueued,) = [span for span in spans if span["name"] == "enqueue shop.fulfil"]
-    assert [link["attributes"]["effectlog.link"] for link in again["links"]] == ["enqueue", "attempt"]
-    assert again["links"][0]["id"] == enqueued["id"] == again["parent"]
-    assert [event["name"] for event in again["events"]] == ["expired", "replayed", "resent"]
-    child = next(span for span in spans if span["name"] == "attempt shop.ship")
-    assert child["links"][1]["id"] == again["id"]
-    assert "worker B attempt shop.fulfil" in ended.stdout

@@ -1,4 +1,4 @@
-"""Danger: a program that was copied from an earlier build's pages or examples stops, or does something else.
+"""Programs from the pages and examples of earlier builds still do the same on this build.
 
 Where a program fails on its own build as well, by a newer release of a library, it is no measure for today's.
 Its test is then skipped, and CI fails until somebody has listed that skip.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import runpy
 import subprocess
+import sys
 from functools import cache
 from pathlib import Path
 
@@ -58,6 +59,19 @@ That of the trace is left out on purpose: it wants a killed attempt to be missin
 """
 TYPES_ARE_KEPT = "tests/typing/test_decorators.py::test_right_calls_pass_and_wrong_ones_are_flagged"
 AN_EXAMPLE_RUNS = "tests/examples/test_examples.py::test_it_runs_from_a_clean_folder_and_counts_what_it_says"
+EXAMPLE_TESTS = {
+    THIRD: [TYPES_ARE_KEPT, "tests/examples"],
+    FIFTH: [
+        f"{AN_EXAMPLE_RUNS}[agent_tools]",
+        f"{AN_EXAMPLE_RUNS}[decorate_existing_functions]",
+        f"{AN_EXAMPLE_RUNS}[web_shop_story]",
+        "tests/examples/test_examples.py::test_who_is_on_call_finds_the_one_order_that_matters",
+    ],
+}
+"""The third build's examples, and those that had changed by the fifth. None of them is today's.
+
+The fourth build's examples are the fifth's, except for the place of three imports of the standard library.
+"""
 
 
 def programs_of(page: Path) -> dict[str, str]:
@@ -97,8 +111,9 @@ def programs_and_tests(commit: str) -> Path:
     """Lay out the commit without its package. Type checkers see no earlier path, and get the public one."""
     folder = laid_out(commit, ":!effectlog")
     typed = folder / "tests" / "typing" / "passes.py"
-    text = typed.read_text(encoding="utf-8")
-    typed.write_text(text.replace("from effectlog.tasks import", "from effectlog import"), encoding="utf-8")
+    if commit in (FIRST, SECOND, THIRD):
+        text = typed.read_text(encoding="utf-8")
+        typed.write_text(text.replace("from effectlog.tasks import", "from effectlog import"), "utf-8")
     return folder
 
 
@@ -126,20 +141,16 @@ def test_a_program_does_what_its_own_tests_say(commit: str, test: str, tmp_path:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_a_program_that_has_changed_since_does_what_it_did(tmp_path: Path) -> None:
-    """Most programs of the latest release are still today's, and today's tests run those."""
-    differing = ["git", "diff", "--name-only", "--no-renames", THIRD, "--", "examples"]
-    then, tests = programs_and_tests(THIRD), {TYPES_ARE_KEPT}
-    for name in subprocess.check_output(differing, cwd=ROOT, text=True).split():
-        if not (then / name).exists():
-            continue
-        if name == "examples/web_shop.py":
-            tests.add("tests/examples/test_webhook.py")
-        elif name.count("/") == 1:
-            tests.add(f"{AN_EXAMPLE_RUNS}[{Path(name).stem}]")
-        else:
-            tests.add("tests/examples")
-    check(THIRD, sorted(tests), tmp_path)
+@pytest.mark.parametrize("commit", EXAMPLE_TESTS)
+def test_released_examples_pass_their_own_tests(commit: str, tmp_path: Path) -> None:
+    check(commit, EXAMPLE_TESTS[commit], tmp_path)
+
+
+@pytest.mark.slow
+def test_the_released_tracing_example_collects_all_spans_in_one_trace(tmp_path: Path) -> None:
+    """It does the same from the third build to the fifth. Their test of it imports internal names."""
+    command = [sys.executable, programs_and_tests(FIFTH) / "examples" / "tracing", tmp_path]
+    assert "16 spans of 1 trace" in subprocess.check_output(command, cwd=tmp_path, text=True, timeout=110)
 
 
 def test_a_clone_without_an_earlier_build_says_what_to_fetch() -> None:
@@ -148,7 +159,7 @@ def test_a_clone_without_an_earlier_build_says_what_to_fetch() -> None:
         laid_out(absent)
 
 
-# Danger: who wrote a store by the page of an earlier build finds that today's log refuses or misuses it.
+# A store that was written by the page of an earlier build works with today's log.
 
 EXAMPLE = "tests/support/dict_store.py"
 
