@@ -50,6 +50,8 @@ from effectlog import (
 )
 from effectlog._core.context import hooks
 from effectlog.django import get_log, project
+from effectlog.store.commands import CreateRuns
+from effectlog.store.sqlite import SqliteStore
 from effectlog.ui import asgi
 from effectlog.ui.embedded import answer
 
@@ -531,6 +533,21 @@ def test_a_deferred_sqlite_transaction_that_cannot_write_still_stores_its_mail(s
             other.execute("CREATE TABLE written_meanwhile (a)")
         mail()
     assert (server.tries, states()) == ([], ["pending"])
+
+
+def test_a_commit_that_survives_an_io_error_sends_no_copy(server, monkeypatch):
+    apply, errors = SqliteStore._apply, [error := sqlite3.OperationalError("disk I/O error")]
+    error.sqlite_errorcode, error.sqlite_errorname = sqlite3.SQLITE_IOERR_FSYNC, "SQLITE_IOERR_FSYNC"
+
+    def commit_and_fail(store, db, commands):
+        outcomes = apply(store, db, commands)
+        if errors and CreateRuns in map(type, commands):
+            raise errors.pop()
+        return outcomes
+
+    monkeypatch.setattr(SqliteStore, "_apply", commit_and_fail)
+    assert (mail(), errors) == (1, [])
+    assert (work(), server.recipients) == (["succeeded"], ANN)
 
 
 @pytest.mark.parametrize(("using", "given"), [("default", {"STORE": "own.db"}), ("other", {})])

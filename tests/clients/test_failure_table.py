@@ -257,6 +257,13 @@ def test_every_http_clients_error_is_read_alike(client: str, failure: str, expec
         assert vars(read(partial(send, call), group)) == vars(expected)
 
 
+def test_a_get_whose_response_has_a_bad_header_was_sent() -> None:
+    """Some SMS gateways send a message for a GET."""
+    with saying(reply(200, "Content-Length: 7")) as call, clients.session_for(call) as session:
+        error = raised(session.get, call.url)
+    assert (type(error).__name__, isinstance(error, NOT_SENT)) == ("InvalidHeader", False)
+
+
 # --- A client's own retries ---------------------------------------------------------------------------------
 
 REPEATING = {

@@ -191,6 +191,7 @@ CASES: dict[str, tuple[Callable[[], Any], list[Any], dict[str, Any], str]] = {
     ),
     "final after a write": (charge_and_transfer, [None, 402], {"final": stripe.CardError}, "final"),
     "404 of a read after a write": (lambda: (charge(), stripe.Customer.retrieve("cus_1")), [], {}, "doubt"),
+    "402 after a 409": (falls_back(charge), [409, 402], {}, "doubt"),
     "402 after a 500": (falls_back(charge), [500, 402], {}, "doubt"),
     "402 after no answer": (falls_back(stripe.Transfer.create), [LOST, 402], {}, "doubt"),
     "another provider's refusal after no answer": (

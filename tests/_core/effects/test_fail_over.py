@@ -13,9 +13,11 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import pytest
+from support.failing_store import FailingStore, holds
 from support.on_each_store import asked, log, reached, store
 from support.providers import Providers, alert, current, fail_over, providers, send, send_async, task
 
@@ -27,6 +29,7 @@ from effectlog import (
     NotApplied,
     Retry,
     RunFailed,
+    StoreError,
     blocking,
     current_attempt,
     current_log,
@@ -243,6 +246,26 @@ async def test_a_parked_run_stays_with_its_fallback(log: EffectLog, providers: P
             await log.approve(run.id, "wire", by="Ada")
         assert await run.result() != "a"
     assert providers.requests["a"] == 1
+
+
+async def test_an_early_signal_is_not_returned_before_the_refusal_is_stored(
+    tmp_path: Path, providers: Providers
+) -> None:
+    def pay() -> int:
+        with suppress(ConnectionRefusedError):
+            send("a")
+        busy.fail = lambda commands: error if holds(commands, "Mark") and busy.refused < 3 else None
+        paid_otherwise()
+        with closing(sqlite3.connect(path)) as db:  # What a crash at this line would leave.
+            return db.execute("SELECT count(*) FROM effectlog_marks WHERE by = 'raised'").fetchone()[0]
+
+    busy, error = FailingStore(path := str(tmp_path / "runs.db")), StoreError("busy", transient=True)
+    providers.down("a")
+    async with EffectLog(busy, check_store=False) as log:
+        run = await log.enqueue(pays := task(pay))
+        await run.send("paid", "by hand", by="Ada")
+        async with log.worker(tasks=[pays]):
+            assert await run.result() == 1
 
 
 async def test_a_child_in_the_callers_transaction_is_never_stored_without_the_refusal(

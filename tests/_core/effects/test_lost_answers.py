@@ -6,6 +6,7 @@ import socket
 import subprocess
 import sys
 import threading
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -62,6 +63,23 @@ async def test_an_effects_own_retry_ends_with_that_error_too(log: EffectLog, pro
     with pytest.raises(RunFailed, match="ConnectionResetError"):
         await log.run(failing_over(charging("not_applied", retry=Retry(max_attempts=2, delay=0))))
     assert providers.requests == {"a": 2}
+
+
+async def test_a_caught_lost_answer_is_not_replayed_as_a_refusal(
+    log: EffectLog, providers: Providers
+) -> None:
+    charge = charging("not_applied", retry=Retry(max_attempts=2, delay=0))
+
+    def pay() -> None:
+        with suppress(ConnectionResetError):
+            charge("a")
+        charge("b")
+        providers.interrupt()
+
+    providers.errors["a"] = [ConnectionResetError(), ConnectionRefusedError()]
+    with pytest.raises(RunHeld, match="is in doubt"):
+        await log.run(task(pay, on_divergence="hold"))
+    assert providers.requests == {"a": 2, "b": 1}
 
 
 async def test_undeclared_refusals_alone_stay_what_they_are(log: EffectLog, providers: Providers) -> None:

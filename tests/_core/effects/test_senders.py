@@ -13,6 +13,7 @@ from support.failing_store import FailingAwaited, FailingStore, holds
 from support.on_each_store import log, reached, store
 
 from effectlog import Destination, EffectLog, Rate, Retry, StoreError, current_attempt, durable_task, effect
+from effectlog._core.attempt.resting import Resting
 from effectlog._core.context import hooks, place
 from effectlog._core.engine.batches import Batches
 from effectlog.codec import JsonCodec, register
@@ -129,6 +130,23 @@ async def test_a_pause_keeps_the_commits_apart(log, commits):
     assert commits[-2:] == APART
 
 
+async def test_a_pause_within_the_first_attempt_keeps_the_commits_apart(log, commits, monkeypatch):
+    bank, waited, count = (
+        Destination("short pause", on_repeat="ignores"),
+        asyncio.Event(),
+        Resting.count_pause,
+    )
+    monkeypatch.setattr("effectlog._core.features.limits.slots.PARK_AFTER", float("inf"))
+    monkeypatch.setattr("effectlog._core.features.limits.slots._CHECK_STOP", 0.01)
+    monkeypatch.setattr(Resting, "count_pause", lambda *given: (count(*given), waited.set()))
+    task = sender(lambda: current_attempt().number, is_async=True, destination=bank)
+    await log.pause_destination(bank, by="ada")
+    call = asyncio.create_task(log.run(task, "ada"))
+    await waited.wait()
+    await log.resume_destination(bank)
+    assert (await call, commits[-2:]) == (1, APART)
+
+
 async def test_a_later_attempt_keeps_the_commits_apart(log, commits):
     await log.run(sender(lambda: 1 / (current_attempt().number - 1), not_applied=ZeroDivisionError), "ada")
     assert commits[-2:] == APART
@@ -173,6 +191,25 @@ async def test_a_refused_end_keeps_the_record(log, commits, is_async):
     assert commits[-1:] == TOGETHER
     record = await run.record()
     assert (record.state, record.effects[0].state) == ("cancelled", "completed")
+
+
+async def test_a_result_after_a_cancellation_is_recorded_and_the_run_stays_cancelled(log):
+    begun = asyncio.Event()
+
+    @durable_task(key="{to}")
+    @effect(key="send", in_doubt="hold")
+    async def send(to):
+        begun.set()
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        return "sent"
+
+    run = await log.enqueue(send, "ada")
+    async with log.worker():
+        await begun.wait()
+        await run.cancel()
+        record = await reached(run, "cancelled", "succeeded")
+    assert (record.state, record.effects[0].result) == ("cancelled", "sent")
 
 
 async def test_an_end_that_the_store_fails_on_keeps_the_record(failing, commits):

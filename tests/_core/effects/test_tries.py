@@ -26,6 +26,7 @@ from effectlog import (
     durable_task,
     effect,
 )
+from effectlog.store import commands as c
 
 __all__ = ["log", "providers", "store"]
 
@@ -100,6 +101,19 @@ async def test_a_person_decides_whether_the_next_card_pays(log, providers, answe
     await log.resolve(held.value.run_id, "charge", answer, by="Ada")
     assert await pay("B") == paid
     assert providers.requests["B"] == (paid == "B")
+
+
+async def test_a_late_success_of_the_first_card_outranks_the_decline_of_the_second(log, providers) -> None:
+    pay = lending(charging(in_doubt="hold"))
+    times_out("A")
+    declines("B")
+    with pytest.raises(RunHeld) as held:
+        await pay("A")
+    await log.resolve(held.value.run_id, "charge", NotApplied(), by="Ada")
+    await fails(log, pay, "B", Declined)
+    late = c.FinishEffect(c.Fence(held.value.run_id, 1), "charge", c.RequestOutcome.COMPLETED, result=b'"A"')
+    await log.run_service.engine.commit(late)  # As a suspended process would, once it resumes.
+    assert (await pay("A"), providers.requests) == ("A", {"A": 1, "B": 1})
 
 
 @pytest.mark.parametrize("contract", [None, DEDUPLICATES], ids=["no contract", "deduplicating"])

@@ -190,6 +190,21 @@ async def test_each_run_of_an_event_keeps_its_own_end(log):
             await log.find_run(task, "e")
 
 
+async def test_a_later_purge_with_a_shorter_time_frees_no_key(tmp_path):
+    clock = MovableClock()
+    async with EffectLog(SqliteStore(tmp_path / "runs.db", clock=clock)) as log:
+        emit = partial(log.emit, "kept.paid", "bad", idempotency_key="e")
+        async with log.worker():
+            for run in await emit():
+                await reached(run, "succeeded", "failed")
+        clock.advance(1)
+        assert await log.purge(0, "succeeded", keep_keys=10 * DAY) == 1
+        assert await log.purge(0, "failed", keep_keys=DAY) == 1
+        clock.advance(2 * DAY)
+        await log.purge(0)
+        assert [run.created for run in await emit()] == [False, False]
+
+
 async def test_a_key_under_an_alias_is_found(log):
     old = c.CreateRuns((NewRun("old", "kept.old", b"{}"),), "task:kept.old", "a")
     await log.run_service.engine.commit(old)

@@ -209,6 +209,12 @@ def undoes():
     stop()
 
 
+async def test_the_undo_ends_before_the_quit_reaches_the_caller(log: EffectLog, quit_):
+    with pytest.raises(quit_):
+        await call(undoes)
+    assert steps == ["book", "stop", "refund"]
+
+
 async def test_a_quit_is_undone_and_then_not_resumed(log: EffectLog, quit_):
     for kind in quit_, RunFailed:
         with pytest.raises(kind):

@@ -13,6 +13,7 @@ import pytest
 from support.queue_shop import until
 
 from effectlog import EffectLog
+from effectlog._core.runs.callers_thread import SIGNAL_CHECK
 from effectlog._core.worker.execute_attempt import STOP_GRACE
 
 pytestmark = pytest.mark.slow
@@ -64,6 +65,22 @@ def test_the_request_is_recorded_and_no_other_begins(
 ) -> None:
     check_recorded(tmp_path, str(tmp_path / "runs.db"), case)
     assert "unhandled exception" not in capfd.readouterr().err
+
+
+def test_a_blocking_caller_waits_for_its_request_beyond_the_grace_for_clean_up(tmp_path: Path) -> None:
+    no_grace = "import effectlog._core.sync as sync; assert sync._CANCEL_GRACE; sync._CANCEL_GRACE = 0"
+    code = f"{no_grace}; import runpy; runpy.run_path({str(SCRIPT)!r}, run_name='__main__')"
+    command = [sys.executable, "-c", code, "runs.db", "with", "sync", "run", "blocking"]
+    with subprocess.Popen(command, cwd=tmp_path) as script:
+        try:
+            until((tmp_path / "sent").exists)
+            interrupt(script, survives=3 * SIGNAL_CHECK)
+            (tmp_path / "answer").touch()
+            script.wait(AT_ONCE)
+        finally:
+            script.kill()
+    with EffectLog(tmp_path / "runs.db", check_store=False) as log:
+        assert [one.result for run in log.sync.list_runs() for one in run.effects] == ["ch_1"]
 
 
 def test_the_request_is_recorded_on_postgres(tmp_path: Path, postgres_database: str) -> None:
