@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from support.cards import Declined, charging, declines, lending, times_out
+from support.polling import eventually
 from support.providers import providers
 from support.terminal import Terminal
 
@@ -78,8 +79,7 @@ async def test_after_a_decision_everything_advises_the_next_call(
 
     monkeypatch.setattr(run_module, "AFTER", 0)
     waiting = asyncio.create_task((await log.get_run(run_id)).result())
-    while "Call the task instead" not in caplog.text:
-        await asyncio.sleep(0.01)
+    await eventually(lambda: "Call the task instead" in caplog.text)
     assert await pay("B") == await waiting == "B"
 
 
@@ -138,8 +138,7 @@ async def test_after_a_kill_only_a_call_with_the_same_card_resumes(log, store, d
     (tmp_path / "killed.py").write_text(KILLED)
     assert call("A", "dies").stdout == "A\n"
     (run,) = await log.list_runs(task="killed.pay")
-    while not await log.run_service.engine.read(log.run_service.lapsed()):
-        await asyncio.sleep(0.05)
+    await eventually(lambda: log.run_service.engine.read(log.run_service.lapsed()), interval=0.05)
     page = await desk().get(f"/runs/{run.id}")
     assert_advises_a_call(page.text, terminal("show", run.id), terminal("doctor"))
     other, same = call("B"), call("A")

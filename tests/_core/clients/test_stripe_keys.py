@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 import stripe
+from support.bare_store import store
 from support.released_builds import ROOT, SECOND, environment_of
 from support.stripe_server import StripeServer, stripe_server
 
@@ -35,6 +36,8 @@ from effectlog._core.context import Request, place
 from effectlog.clients.stripe import request_options
 from effectlog.destinations import STRIPE, STRIPE_V2
 from effectlog.testing import crash_matrix
+
+__all__ = ["store"]
 
 # The oldest SDK passes its body to httpx in a deprecated way.
 pytestmark = pytest.mark.filterwarnings("ignore:Use 'content=:DeprecationWarning")
@@ -301,13 +304,6 @@ def play(steps: str, store: str, url: str, how: str = "plain") -> str:
         assert done.returncode == (-signal.SIGKILL if dies else 0), done.stderr
     assert "own_key" not in done.stderr
     return done.stdout
-
-
-@pytest.fixture(params=["sqlite", "postgres"])
-def store(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    return str(
-        tmp_path / "runs.db" if request.param == "sqlite" else request.getfixturevalue("postgres_database")
-    )
 
 
 def test_kills_make_one_refund(store: str, server: StripeServer) -> None:

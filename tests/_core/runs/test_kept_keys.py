@@ -12,6 +12,7 @@ from functools import partial
 import pytest
 from support.dict_store import Database, DictStore
 from support.on_each_store import log, reached, store
+from support.polling import eventually
 from support.postgres_commands import psql
 
 from effectlog import (
@@ -267,8 +268,7 @@ async def test_a_purge_sees_the_row_that_a_concurrent_one_has_replaced(postgres_
             blocks = (
                 "SELECT 1 FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))"
             )
-            while not await other.fetchval(blocks):
-                await asyncio.sleep(0.005)
+            await eventually(lambda: other.fetchval(blocks), interval=0.005)
         assert await purging == 2
         with pytest.raises(RunPurged):
             await runs[0].result()
@@ -277,8 +277,7 @@ async def test_a_purge_sees_the_row_that_a_concurrent_one_has_replaced(postgres_
 async def test_a_worker_keeps_the_keys(log):
     await refund("a")
     async with log.worker(retention=0.01, keep_keys=DAY):
-        while await log.list_runs():
-            await asyncio.sleep(0.01)
+        await eventually(log.list_runs, lambda runs: not runs)
     assert not (await log.enqueue(refund, "a")).created
 
 
