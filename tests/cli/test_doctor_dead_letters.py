@@ -51,7 +51,7 @@ async def test_a_dead_letter_counts_until_it_is_retried_or_purged(there):
     assert there.inside("doctor").code == 0
 
 
-async def test_a_retry_that_sends_a_mail_again_is_recommended_as_harmless(there):
+async def test_doctor_warns_that_a_retry_may_resend_an_effect_in_doubt(there):
     async with there.log() as log, log.worker(tasks=[mails, shop_app.fails]):
         runs = [await log.enqueue(mails, "A-1"), await log.enqueue(shop_app.fails, 1)]
         for run in runs:

@@ -48,7 +48,7 @@ def test_every_command_is_listed_as_it_says_itself_and_has_json(name: str) -> No
     assert "--json" in {flag for option in options(name) for flag in option.opts}
 
 
-def test_no_two_options_share_a_variable() -> None:
+def test_options_share_only_the_store_and_codec_variables() -> None:
     names = [option.envvar for name in COMMANDS for option in options(name)]
     shared = {name for name in names if names.count(name) > 1}
     assert shared == {"EFFECTLOG_STORE", "EFFECTLOG_CODEC"}

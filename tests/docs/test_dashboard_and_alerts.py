@@ -110,7 +110,7 @@ async def test_every_query_has_an_answer(tmp_path: Path) -> None:
             assert labels <= found[name] | OF_PROMETHEUS, query
 
 
-async def test_nothing_that_is_counted_is_left_off_the_board(tmp_path: Path) -> None:
+async def test_every_metric_but_the_takeover_duration_must_be_in_a_query(tmp_path: Path) -> None:
     names = {name for query in queries() for name in asked(query)[0]}
     families = {re.sub(r"_(?:bucket|count|sum)$", "", name) for name in names}
     ours = {re.sub(r"_(?:bucket|count|sum)$", "", name) for name in await shown(tmp_path)}

@@ -146,7 +146,7 @@ async def test_so_it_is_on_postgresql(postgres_database: str) -> None:
     assert left == []
 
 
-def test_a_round_on_postgresql_reaches_the_process_that_is_killed(tmp_path: Path) -> None:
+def test_a_rounds_place_on_postgresql_can_be_pickled(tmp_path: Path) -> None:
     place = places(tmp_path, "postgresql://server/tests")()
     assert pickle.loads(pickle.dumps(place)) == place
 

@@ -100,7 +100,7 @@ def said(answer: httpx.Response) -> str:
     return answer.text.partition("<footer>")[0]
 
 
-async def test_a_stranger_keeps_the_shop_busy_with_a_form_or_learns_which_runs_there_are(
+async def test_a_strangers_form_is_refused_unread_and_no_response_reveals_a_run(
     log: EffectLog, desk: Desk
 ) -> None:
     run = await log.enqueue(fulfil, "A-1")
@@ -137,7 +137,9 @@ async def test_a_stranger_keeps_the_shop_busy_with_a_form_or_learns_which_runs_t
     assert said(hidden) == said(missing).replace(run.id[::-1], run.id)
 
 
-async def test_a_program_that_only_acts_and_never_looks_is_locked_out(log: EffectLog, desk: Desk) -> None:
+async def test_a_program_may_resolve_or_cancel_without_the_permission_to_look(
+    log: EffectLog, desk: Desk
+) -> None:
     """It names in its form what it acts on, and was let in before anybody was asked for a look."""
     run = await log.enqueue(fulfil, "A-2")
     await finish(log, run)
@@ -151,7 +153,7 @@ async def test_a_program_that_only_acts_and_never_looks_is_locked_out(log: Effec
         assert (await program.get(f"/runs/{run.id}")).status_code == 403
 
 
-async def test_a_question_is_read_by_who_may_neither_approve_nor_see_values(
+async def test_a_questions_values_need_the_approve_or_the_values_permission(
     log: EffectLog, desk: Desk
 ) -> None:
     run = await log.enqueue(pay_out, "DE1", 98_765_432_101)
@@ -175,7 +177,7 @@ async def test_a_question_is_read_by_who_may_neither_approve_nor_see_values(
     assert (await approver.post(link, data={"answer": "approve"})).status_code == 303
 
 
-async def test_who_only_looks_at_a_link_acts(log: EffectLog, desk: Desk) -> None:
+async def test_a_head_request_to_an_action_link_leaves_the_run_pending(log: EffectLog, desk: Desk) -> None:
     """A chat or a mail program sends HEAD, and no guard stands before that."""
     run = await log.enqueue(greet, "Ann")
     client = desk()
@@ -184,7 +186,9 @@ async def test_who_only_looks_at_a_link_acts(log: EffectLog, desk: Desk) -> None
     assert (await run.record()).state == "pending"
 
 
-async def test_a_proxy_that_hides_the_host_breaks_every_button_in_silence(log: EffectLog, desk: Desk) -> None:
+async def test_a_form_behind_a_proxy_that_hides_the_host_is_refused_with_the_fix(
+    log: EffectLog, desk: Desk
+) -> None:
     run = await log.enqueue(greet, "Ann")
     browser = desk(Origin="http://shop.example", Host="127.0.0.1:8000")
     del browser.headers["Sec-Fetch-Site"]  # Browsers send it over https only.

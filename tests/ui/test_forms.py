@@ -61,7 +61,9 @@ def links(page: httpx.Response, path: str) -> list[str]:
 
 
 @pytest.mark.parametrize("retried", ERRORS)
-async def test_a_retry_of_one_cause_takes_that_of_another(log: EffectLog, desk: Desk, retried: str) -> None:
+async def test_a_retry_of_one_cause_leaves_the_runs_of_other_causes_failed(
+    log: EffectLog, desk: Desk, retried: str
+) -> None:
     runs = {why: await log.enqueue(break_down, why) for why in ERRORS}
     await finish(log, *runs.values())
     client = desk()
@@ -79,7 +81,9 @@ async def test_a_retry_of_one_cause_takes_that_of_another(log: EffectLog, desk: 
     assert "No runs match" in (await client.get(page.url)).text
 
 
-async def test_a_bookmark_of_before_finds_other_runs(log: EffectLog, desk: Desk) -> None:
+async def test_an_old_bookmark_by_error_and_message_finds_and_retries_only_its_run(
+    log: EffectLog, desk: Desk
+) -> None:
     runs = {why: await log.enqueue(break_down, why) for why in ("silent", "in lines", "refused")}
     await finish(log, *runs.values())
     client = desk()
@@ -95,7 +99,7 @@ async def test_a_bookmark_of_before_finds_other_runs(log: EffectLog, desk: Desk)
 
 
 @pytest.mark.parametrize("store", ["sqlite"], indirect=True)
-async def test_dead_letters_of_an_earlier_build_are_never_retried(
+async def test_dead_letters_under_an_errors_old_and_new_name_are_retried_together(
     log: EffectLog, desk: Desk, store: str
 ) -> None:
     runs = [await log.enqueue(break_down, "refused") for _ in range(2)]
@@ -111,7 +115,7 @@ async def test_dead_letters_of_an_earlier_build_are_never_retried(
     assert "2 runs done" in (await client.post(link, data=as_sent(page))).text
 
 
-async def test_a_doubt_whose_key_has_lines_can_not_be_decided(log: EffectLog, desk: Desk) -> None:
+async def test_a_doubt_whose_key_has_a_line_break_can_be_resolved(log: EffectLog, desk: Desk) -> None:
     run = await log.enqueue(fulfil, "A-1\nto the back door")
     await finish(log, run)
     client = desk()
@@ -137,7 +141,7 @@ DAMAGED: dict[str, dict[str, str]] = {
 }
 
 
-async def test_a_damaged_form_is_taken_or_breaks_the_page(log: EffectLog, desk: Desk) -> None:
+async def test_a_damaged_form_is_refused_and_changes_no_run(log: EffectLog, desk: Desk) -> None:
     held = await log.enqueue(fulfil, "A-1")
     await finish(log, held)
     pending = await log.enqueue(greet, "Ann")
@@ -152,7 +156,7 @@ async def test_a_damaged_form_is_taken_or_breaks_the_page(log: EffectLog, desk: 
 
 
 @pytest.mark.parametrize("store", ["sqlite", "postgres"], indirect=True)
-async def test_an_odd_link_breaks_the_page(log: EffectLog, desk: Desk) -> None:
+async def test_a_malformed_link_causes_no_server_error(log: EffectLog, desk: Desk) -> None:
     run = await log.enqueue(greet, "Ann")
     client = desk()
     lists = [

@@ -245,7 +245,9 @@ async def test_a_final_failure_is_worded_as_by_show(
         assert 'class="state failed">failed permanently<' in (await desk().get(f"/runs/{run.id}{page}")).text
 
 
-async def test_a_long_run_buries_what_is_open(log: EffectLog, desk: Callable[..., httpx.AsyncClient]) -> None:
+async def test_a_long_run_shows_its_doubt_and_last_effects_and_paginates_the_rest(
+    log: EffectLog, desk: Callable[..., httpx.AsyncClient]
+) -> None:
     run = await log.enqueue(fulfil_many, 600)
     await finish(log, run)
     client = desk()

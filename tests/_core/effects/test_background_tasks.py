@@ -44,7 +44,9 @@ async def waits_for_its_task() -> str:
 
 
 @pytest.mark.parametrize("task", [leaves_a_task, gives_up_waiting], ids=["left", "given up"])
-async def test_what_the_body_left_behind_is_sent_or_named(log: EffectLog, task: object) -> None:
+async def test_an_effect_in_an_unawaited_task_is_sent_or_named_in_a_warning(
+    log: EffectLog, task: object
+) -> None:
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         record = await executed(log, task)

@@ -28,7 +28,9 @@ async def blocks(seconds: float) -> None:
 
 @pytest.mark.paced
 @pytest.mark.parametrize("share", [0.8, 2.0])
-async def test_a_blocked_loop_is_told_with_who_and_how_long(tmp_path: Path, share: float) -> None:
+async def test_a_blocked_loop_warning_names_the_task_effect_and_duration(
+    tmp_path: Path, share: float
+) -> None:
     async with EffectLog(str(tmp_path / "runs.db"), lease=LEASE, heartbeat=0.1, check_store=False) as log:
         run = await log.enqueue(blocks, LEASE * share)
         with pytest.warns(EffectLogWarning, match="event loop") as caught:
@@ -53,7 +55,7 @@ async def blocks_again_and_again(times: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.paced
-async def test_one_attempt_that_keeps_blocking_is_told_once(
+async def test_an_attempt_that_keeps_blocking_the_loop_warns_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with EffectLog(str(tmp_path / "runs.db"), lease=0.15, check_store=False) as log:

@@ -150,7 +150,9 @@ async def test_the_run_waits_for_a_declaration_that_fits_and_uses_up_no_attempt(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_a_declaration_that_never_was_true_stops_nobody(log: EffectLog, kind: str) -> None:
+async def test_a_result_that_never_matched_its_annotation_is_still_replayed(
+    log: EffectLog, kind: str
+) -> None:
     """First time and replay are the same, whatever is declared."""
     run = await log.enqueue(deploy(kind, int, None, fails=True))
     await _fail_once(log, run)
@@ -165,7 +167,7 @@ async def test_a_declaration_that_never_was_true_stops_nobody(log: EffectLog, ki
 
 
 @pytest.mark.slow
-async def test_what_a_person_supplied_can_be_supplied_again(log: EffectLog) -> None:
+async def test_a_resolved_value_can_be_replaced_after_the_return_type_changes(log: EffectLog) -> None:
     run = await log.enqueue(deploy("sync", object, open, fails=True))  # A function can't be stored.
     async with log.worker():
         await eventually(run.record, lambda record: record.state.ended)
@@ -184,7 +186,9 @@ async def test_what_a_person_supplied_can_be_supplied_again(log: EffectLog) -> N
     assert len(requests) == 1
 
 
-async def test_a_script_is_told_what_it_waits_for(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_log_run_warns_while_it_waits_for_a_matching_return_type(
+    log: EffectLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(outcome, "GIVE_BACK_DELAY", 0.3)  # Who finds the run due at once does not wait.
     keyed = deploy("sync", str, "ch_1", fails=True).with_options(idempotency_key="a")
     run = await log.enqueue(keyed)
@@ -199,7 +203,7 @@ async def test_a_script_is_told_what_it_waits_for(log: EffectLog, monkeypatch: p
         assert await run.result(10) == "paid"
 
 
-async def test_a_tasks_result_says_what_was_stored_and_is_still_there(log: EffectLog) -> None:
+async def test_a_changed_task_return_type_raises_and_keeps_the_stored_result(log: EffectLog) -> None:
     task = deploy("sync", str, "")
     key = "a"
     await log.run(task.with_options(idempotency_key=key))

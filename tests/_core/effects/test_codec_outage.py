@@ -73,7 +73,9 @@ def due_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("due_at_once")
-async def test_the_codec_fails_once_at_every_place(store: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_codec_outage_at_any_call_site_costs_no_retry_request_or_value(
+    store: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(carried, "declared", {})
     carry(ContextVar("outage_tenant")).set("acme")
     sent, caught, places = Counter[str](), [], set()
@@ -239,7 +241,7 @@ async def test_a_takeover_without_the_codec_leaves_the_dead_letter_to_an_attempt
         assert len(await log.list_runs(task=alarm.spec.name)) == 1
 
 
-async def test_a_worker_without_the_key_leaves_the_due_time_to_others(
+async def test_a_worker_with_a_codec_outage_briefly_stops_claiming_the_task(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     @durable_task
@@ -274,7 +276,7 @@ def test_a_worker_without_the_key_postpones_a_backlog_slowly() -> None:
     assert not backoff.applies(1100)
 
 
-async def test_stored_bytes_are_neither_compared_nor_taken_for_text(store: str) -> None:
+async def test_signals_and_late_results_work_with_a_salted_binary_codec(store: str) -> None:
     @effect(key="count", in_doubt="hold")
     async def count() -> int:
         raise TimeoutError

@@ -217,7 +217,9 @@ async def test_a_branch_warns_once_its_sibling_has_ended(
     assert [applied for _, _, applied in alarms] == [["old"]]
 
 
-async def test_a_siblings_slow_request_hides_no_other_way(log: EffectLog, alarms: list[Any]) -> None:
+async def test_a_siblings_slow_request_does_not_hide_the_divergence_warning(
+    log: EffectLog, alarms: list[Any]
+) -> None:
     shipped = asyncio.Event()
 
     @effect(key="slow", after_doubt=True)
@@ -283,7 +285,9 @@ async def test_a_doubt_is_resolved_first_and_a_rejection_replays_the_error(
     assert (await log.run(pays), providers.requests) == (32, {"a": 1, "b": 1})
 
 
-async def test_an_approval_that_knew_of_no_other_way_is_void(log: EffectLog, providers: Providers) -> None:
+async def test_an_approval_from_before_a_divergence_must_be_given_again(
+    log: EffectLog, providers: Providers
+) -> None:
     @effect(key="wire", approval="Wire {cents}?", not_applied=ConnectionRefusedError)
     def wire(cents: int) -> None:
         providers.request("wire")
@@ -393,7 +397,7 @@ async def test_no_handler_swallows_the_hold_of_any_step(log: EffectLog, start: A
 
 
 @pytest.mark.parametrize("by_another", [False, True])
-async def test_a_replayed_step_is_no_other_way(log: EffectLog, start: Any, by_another: bool) -> None:
+async def test_a_replayed_step_is_not_a_divergence(log: EffectLog, start: Any, by_another: bool) -> None:
     if by_another:
         await log.run(task(lambda: start("a") and None))
     await log.run(holding(lambda: (start("a"), send("b"), current.interrupt(), start("c"), send("d"))[-1]))
@@ -422,7 +426,7 @@ async def test_a_failed_run_is_no_step_but_its_restart_is_checked(
 
 
 @pytest.mark.parametrize("transactional", [False, True])
-async def test_a_run_that_an_effect_has_made_is_passed_with_that_effect(
+async def test_a_run_enqueued_by_a_replayed_effect_is_not_a_missed_step(
     log: EffectLog, providers: Providers, transactional: bool
 ) -> None:
     @effect(key="book", transactional=transactional)
@@ -434,7 +438,7 @@ async def test_a_run_that_an_effect_has_made_is_passed_with_that_effect(
 
 
 @pytest.mark.parametrize(("verb", "applied"), [("approve", ["refund", "ship"]), ("reject", ["refund"])])
-async def test_an_inner_task_that_returns_on_another_way_is_held(
+async def test_an_inner_task_that_returns_after_diverging_is_held(
     log: EffectLog, providers: Providers, verb: str, applied: list[str]
 ) -> None:
     inner = holding(lambda: is_first() and (send("refund"), 1 / 0))
@@ -446,7 +450,9 @@ async def test_an_inner_task_that_returns_on_another_way_is_held(
     assert providers.applied == applied
 
 
-async def test_a_shutdown_lets_no_such_return_pass(log: EffectLog, providers: Providers) -> None:
+async def test_an_inner_task_that_returns_after_diverging_is_held_during_a_drain(
+    log: EffectLog, providers: Providers
+) -> None:
     def pay() -> None:
         if is_first():
             send("refund")
@@ -557,7 +563,9 @@ def page() -> None:
 
 @pytest.mark.parametrize("tell", [alert, page, lambda: current_log().sync.enqueue(page)], ids=range(3))
 @pytest.mark.parametrize("step", [send, sender], ids=["effect", "task"])
-async def test_what_an_alert_reports_is_tried_again(log: EffectLog, step: Any, tell: Any) -> None:
+async def test_a_step_that_failed_before_an_alert_is_retried_without_a_hold(
+    log: EffectLog, step: Any, tell: Any
+) -> None:
     def pay() -> str:
         try:
             step("a")
@@ -572,7 +580,9 @@ async def test_what_an_alert_reports_is_tried_again(log: EffectLog, step: Any, t
     assert (await log.run(pays), current.requests["a"]) == ("receipt", 2)
 
 
-async def test_a_batch_that_counts_a_kept_failure_warns(log: EffectLog, providers: Providers) -> None:
+async def test_a_retried_batch_warns_that_a_failed_inner_run_is_not_restarted(
+    log: EffectLog, providers: Providers
+) -> None:
     def mail_all() -> None:
         for name in "ab":
             with suppress(ConnectionRefusedError):
@@ -595,7 +605,7 @@ def two_deep(name: str) -> str:
 
 
 @pytest.mark.parametrize("step", [send, sender, two_deep], ids=["effect", "task", "two tasks"])
-async def test_no_fallback_passes_the_doubt_at_which_an_earlier_attempt_has_ended(
+async def test_a_fallback_after_an_earlier_attempts_doubt_needs_approval(
     log: EffectLog, providers: Providers, step: Any
 ) -> None:
     def pay() -> None:

@@ -108,7 +108,7 @@ BEFORE, AFTER = 22.9 * HOUR, 23.1 * HOUR
         (RESEND, RESEND, CONTRACT, CONTRACT, -1.0, 0.0, Hold),
     ],
 )
-def test_each_doubt_has_one_answer(
+def test_the_policy_contract_and_age_decide_how_a_doubt_is_handled(
     declared: Policy,
     stored: Policy,
     contract: Destination | None,

@@ -135,7 +135,9 @@ def test_a_retry_decorator_below_hold_or_a_look_up_warns_at_the_declaration(
     assert all(f"retry decorator of {library}" in str(warning.message) for warning in caught)
 
 
-def test_it_is_found_beneath_other_decorators_and_raises_nothing(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_wrapped_retry_decorator_is_detected_and_logged_without_raising(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     effect(key="pay", name="only logged", in_doubt="hold")(logged(plain))
     assert not caplog.text
     effect(key="pay", name="logged and retried", in_doubt="hold")(logged(RETRIES["tenacity"](plain)))
@@ -303,7 +305,7 @@ async def falls_back_in_a_tool(*, related: bool) -> None:
 
 
 @pytest.mark.parametrize("related", [True, False])
-async def test_beside_the_body_only_the_callers_own_timeout_counts(
+async def test_a_fallback_in_a_branch_warns_only_if_its_timeout_left_the_doubt(
     log: EffectLog, caught: list[warnings.WarningMessage], related: bool
 ) -> None:
     answered.append(asyncio.Event())
@@ -311,7 +313,7 @@ async def test_beside_the_body_only_the_callers_own_timeout_counts(
     assert (sent.count("card"), len(caught)) == (2, related)
 
 
-async def test_that_warning_does_not_raise_into_the_body(
+async def test_the_fallback_warning_does_not_raise_into_the_body(
     log: EffectLog, caplog: pytest.LogCaptureFixture
 ) -> None:
     sent.clear()
@@ -335,7 +337,7 @@ async def goes_on(first: str) -> None:
 
 
 @pytest.mark.parametrize("first", ["its error", "a timeout"])
-async def test_what_merely_follows_a_doubt_is_no_fallback(
+async def test_an_effect_outside_a_doubts_except_block_gets_no_fallback_warning(
     log: EffectLog, caught: list[warnings.WarningMessage], first: str
 ) -> None:
     await execute(log, goes_on, first)

@@ -521,7 +521,7 @@ async def test_a_logs_slow_commit_is_no_open_transaction(tmp_path: Path, whose: 
     assert (during, after is not None) == (None, True)
 
 
-async def test_that_warning_does_not_raise_into_the_body(
+async def test_the_open_transaction_warning_does_not_raise_into_the_body(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = str(tmp_path / "shop.db")
@@ -530,7 +530,7 @@ async def test_that_warning_does_not_raise_into_the_body(
     assert "returned before its record was durable" in caplog.text
 
 
-def test_the_crash_matrix_does_not_hang_on_such_a_transaction() -> None:
+def test_the_crash_matrix_does_not_hang_on_a_transaction_left_open() -> None:
     paths: list[str] = []
 
     @durable_task(name="commits in the matrix")

@@ -21,7 +21,9 @@ def books() -> None:
     book()
 
 
-async def test_the_effect_is_in_doubt_and_its_run_is_held(log: EffectLog, tmp_path) -> None:
+async def test_an_effect_whose_transaction_sqlite_rolled_back_is_held_in_doubt(
+    log: EffectLog, tmp_path
+) -> None:
     with contextlib.closing(sqlite3.connect(tmp_path / "runs.db")) as connection:
         connection.execute("CREATE TABLE bookings (id TEXT NOT NULL)")
         with pytest.raises(RunHeld):

@@ -101,7 +101,7 @@ async def test_errors_inside_an_error_are_kept(log: EffectLog) -> None:
         assert (type(first), first.code, type(second), second.args) == (Declined, 1, KeyError, ("k",))
 
 
-async def test_a_large_attribute_costs_no_other(tmp_path: Path) -> None:
+async def test_oversized_error_attributes_are_dropped_and_the_rest_are_kept(tmp_path: Path) -> None:
     error = Declined("no", body="x" * 3000, half="y" * 1200, other="z" * 1201, code="stolen")
     async with EffectLog(tmp_path / "runs.db", max_value_bytes=2000) as log:
         for caught in await caught_twice(log, error, Declined):
@@ -193,7 +193,7 @@ async def test_a_local_outer_class_is_found_again(log: EffectLog) -> None:
     ],
 )
 @pytest.mark.filterwarnings("ignore::effectlog.EffectLogWarning")
-async def test_what_a_cause_decides(
+async def test_caused_by_classifies_an_error_only_by_its_direct_cause(
     log: EffectLog, error: Exception, options: dict[str, Any], retry: Any, requests: int, state: str
 ) -> None:
     @effect(key="pay", **options)
@@ -210,7 +210,7 @@ async def test_what_a_cause_decides(
     assert (row.requests, row.state, row.final) == (requests, state, "transactional" in options)
 
 
-async def test_a_doubt_whose_cause_is_final_names_the_cure(log: EffectLog) -> None:
+async def test_a_doubt_whose_cause_is_final_suggests_caused_by(log: EffectLog) -> None:
     @effect(key="pay", final=Declined, in_doubt="hold")
     def pay() -> None:
         raise Shop.Problem from Declined()

@@ -22,7 +22,7 @@ class Unstorable:
 def take(order: Any, note: str = "") -> None: ...
 
 
-async def test_an_argument_is_called_by_its_name(log: EffectLog) -> None:
+async def test_an_encoding_error_names_the_argument(log: EffectLog) -> None:
     with pytest.raises(EncodingError, match=r"can't be stored: order\[\"items\"\]\[0\] of type") as told:
         await log.enqueue(take, {"items": [Unstorable()]}, note="fine")
     assert told.value.path == 'order["items"][0]'
@@ -33,7 +33,7 @@ async def test_an_argument_is_called_by_its_name(log: EffectLog) -> None:
 def placed(order: Any) -> None: ...
 
 
-async def test_a_payload_is_called_by_the_parameter_that_takes_it(log: EffectLog) -> None:
+async def test_an_encoding_error_names_the_parameter_that_takes_the_payload(log: EffectLog) -> None:
     with pytest.raises(EncodingError, match=r'arguments\["order"\]\["who"\] of type'):
         await log.emit("points.placed", {"who": Unstorable()})
 
@@ -43,7 +43,7 @@ class OwnCodec(JsonCodec):
         return super().encode(value, root=root)
 
 
-async def test_another_codec_keeps_its_own_words(tmp_path: Path) -> None:
+async def test_an_encoding_error_keeps_a_custom_codecs_message(tmp_path: Path) -> None:
     async with EffectLog(tmp_path / "own.db", codec=OwnCodec()) as log:
         with pytest.raises(EncodingError, match=r"argument 'order' .* mine of type"):
             await log.enqueue(take, Unstorable())
@@ -55,7 +55,7 @@ class Account(pydantic.BaseModel):
     page: Any = None
 
 
-def test_a_pydantic_model_is_not_advised_to_become_one() -> None:
+def test_an_encoding_error_gives_specific_advice_for_pydantic_types() -> None:
     encode = JsonCodec().encode
     with pytest.raises(EncodingError, match=r"^result\.token .* a secret would be readable"):
         encode(Account())
@@ -64,7 +64,7 @@ def test_a_pydantic_model_is_not_advised_to_become_one() -> None:
 
 
 @pytest.mark.filterwarnings("ignore::UserWarning")
-def test_a_model_of_pydantic_1_is_told_its_way() -> None:
+def test_an_encoding_error_suggests_dict_for_a_pydantic_1_model() -> None:
     v1 = pytest.importorskip("pydantic.v1")
     with pytest.raises(EncodingError, match=r"pydantic 1: use its `\.dict\(\)`"):
         JsonCodec().encode(type("Old", (v1.BaseModel,), {"__module__": __name__})())
@@ -83,7 +83,7 @@ def charging() -> None:
 def keyed(order: dict[str, str]) -> None: ...
 
 
-async def test_a_key_function_that_raises_is_found_by_its_effect_or_task(log: EffectLog) -> None:
+async def test_a_key_functions_error_names_its_effect_or_task(log: EffectLog) -> None:
     with pytest.raises(
         RunFailed, match=r"effect points\.charge: its key callable raised KeyError: 'missing'"
     ):

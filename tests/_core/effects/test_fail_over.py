@@ -161,7 +161,7 @@ async def test_a_later_effects_error_sends_only_that_effect_again(
         assert warns_of_resend(warned)
 
 
-async def test_the_lost_answer_of_the_fallback_is_not_taken_for_the_error_that_it_follows(
+async def test_a_fallbacks_lost_answer_resends_only_the_fallback(
     log: EffectLog, providers: Providers
 ) -> None:
     providers.down("a")
@@ -171,7 +171,7 @@ async def test_the_lost_answer_of_the_fallback_is_not_taken_for_the_error_that_i
 
 
 @pytest.mark.parametrize("how", ["timeout", "wait_for"])
-async def test_a_timeout_around_the_receipt_is_not_the_tasks_own_error(
+async def test_a_timeout_around_a_later_effect_does_not_resend_the_replaced_one(
     log: EffectLog, providers: Providers, how: str
 ) -> None:
     @effect(key="receipt", in_doubt="resend")
@@ -195,7 +195,7 @@ async def test_a_timeout_around_the_receipt_is_not_the_tasks_own_error(
     assert providers.applied == ["b"]
 
 
-async def test_a_timeout_that_asyncio_has_copied_from_a_thread_is_not_the_tasks_own_error(
+async def test_a_later_timeout_from_to_thread_does_not_resend_the_replaced_effect(
     log: EffectLog, providers: Providers
 ) -> None:
     async def pay() -> None:
@@ -309,7 +309,7 @@ async def test_the_caught_error_of_a_transactional_effect_is_a_refusal(
     assert (await log.run(task(pay)), providers.applied) == ("b", ["b"])
 
 
-async def test_an_error_before_the_task_reaches_the_refusal_lifts_nothing(
+async def test_an_error_before_the_replay_does_not_resend_the_replaced_effect(
     log: EffectLog, providers: Providers
 ) -> None:
     def pay() -> str:
@@ -321,7 +321,7 @@ async def test_an_error_before_the_task_reaches_the_refusal_lifts_nothing(
     assert (await log.run(task(pay)), providers.applied) == ("b", ["b"])
 
 
-async def test_a_siblings_error_lifts_nothing_before_the_replay_has_reached_the_fallback(
+async def test_a_siblings_error_mid_replay_does_not_resend_the_replaced_effect(
     log: EffectLog, providers: Providers
 ) -> None:
     async def pay() -> None:
@@ -473,7 +473,7 @@ async def test_an_error_keeps_its_text_without_the_attributes_that_made_it(log: 
     assert seen == [(True, "bank by object", "bank")] * 2
 
 
-async def test_a_plain_call_that_gives_up_on_such_an_error_raises_its_class_again(
+async def test_a_plain_call_that_gives_up_on_a_replayed_error_raises_its_class(
     log: EffectLog, providers: Providers
 ) -> None:
     def pay() -> None:
@@ -580,7 +580,7 @@ async def test_an_alert_and_a_raise_send_the_effect_again(
 
 
 @pytest.mark.parametrize("step", [alert, lambda: fact("now", int), lambda: blocking.sleep("nap", 1.1)])
-async def test_what_replaces_nothing_records_nothing(
+async def test_an_alert_fact_or_sleep_after_a_caught_error_records_no_refusal(
     log: EffectLog, providers: Providers, warned: list[Any], step: Callable[[], object]
 ) -> None:
     def pay() -> str:
@@ -644,7 +644,7 @@ async def test_a_task_that_gives_up_on_a_replayed_error_is_not_restarted(
     assert providers.applied == ["apology"]
 
 
-async def test_replayed_errors_buy_no_endless_tries(
+async def test_replayed_errors_allow_no_more_requests_than_max_attempts(
     log: EffectLog, providers: Providers, warned: list[Any]
 ) -> None:
     async def mail_all() -> None:
@@ -675,7 +675,7 @@ async def test_a_run_that_is_undone_has_no_resend_to_warn_of(log: EffectLog, pro
 
 
 @pytest.mark.parametrize("retry", [Retry(max_attempts=1), "caller"])
-async def test_both_are_tried_again_if_both_were_down(
+async def test_a_retry_starts_with_the_first_provider_if_both_were_down(
     log: EffectLog, providers: Providers, warned: list[Any], retry: Any
 ) -> None:
     pays = task(lambda: fail_over("a", "b"), retry, key="order")
@@ -704,7 +704,7 @@ async def test_a_retry_of_the_run_does_not_send_the_replaced_effect(
 
 
 @pytest.mark.parametrize("together", ["gather", "task group", "pool"])
-async def test_an_error_that_passes_concurrent_calls_is_sent_again_quietly(
+async def test_a_refused_concurrent_call_is_resent_without_a_warning(
     log: EffectLog, providers: Providers, together: str
 ) -> None:
     one_by_one = asyncio.Lock()
@@ -748,7 +748,7 @@ async def test_an_effects_own_retries_are_one_refusal(log: EffectLog, providers:
     assert (await log.run(task(pay)), providers.requests["a"]) == ("a", 4)
 
 
-async def test_lifting_a_refusal_does_not_keep_the_failure_of_a_nested_call(
+async def test_a_run_that_fails_by_its_child_after_a_failed_fail_over_keeps_no_marks(
     log: EffectLog, providers: Providers
 ) -> None:
     child = task(lambda: send("child"), Retry(max_attempts=1), key="child")

@@ -94,7 +94,7 @@ async def unfinished(path: Path, **options: Any) -> str:
     return run.id
 
 
-async def test_values_can_not_be_tried_out_with_the_rows_alone(tmp_path: Path) -> None:
+async def test_fingerprints_cannot_be_brute_forced_without_the_secret(tmp_path: Path) -> None:
     path = tmp_path / "log.db"
     async with EffectLog(path, fingerprint_secret="a secret", check_store=False) as log:
         async with log.worker():
@@ -151,7 +151,7 @@ async def test_a_record_is_replayed_under_every_key_that_the_log_has(
     assert sent == [PIN]
 
 
-async def test_another_secret_is_told_as_such_and_gives_the_run_back(tmp_path: Path) -> None:
+async def test_a_wrong_fingerprint_secret_is_reported_and_releases_the_run(tmp_path: Path) -> None:
     path = tmp_path / "log.db"
     run_id = await unfinished(path, fingerprint_secret="one")
     async with EffectLog(path, fingerprint_secret="two", check_store=False) as log, log.worker():
@@ -175,7 +175,7 @@ async def test_another_secret_is_told_as_such_and_gives_the_run_back(tmp_path: P
     assert sent == [PIN]
 
 
-async def test_a_conflict_stays_one_and_its_message_tells_no_value(tmp_path: Path) -> None:
+async def test_a_conflict_names_the_changed_parameter_without_its_unkeyed_hash(tmp_path: Path) -> None:
     path = tmp_path / "log.db"
     run_id = await unfinished(path)
     given[:] = ["9999"]
@@ -190,7 +190,9 @@ async def test_a_conflict_stays_one_and_its_message_tells_no_value(tmp_path: Pat
 
 
 @pytest.mark.parametrize("secret", [None, "one"])
-async def test_a_known_idempotency_key_is_compared_all_the_same(tmp_path: Path, secret: Any) -> None:
+async def test_a_repeated_keys_arguments_are_compared_with_or_without_a_secret(
+    tmp_path: Path, secret: Any
+) -> None:
     path = tmp_path / "log.db"
     keyed = keep.with_options(idempotency_key="k")
     async with EffectLog(path, fingerprint_secret=secret, check_store=False) as log:
@@ -217,7 +219,7 @@ async def test_a_known_idempotency_key_is_compared_all_the_same(tmp_path: Path, 
 
 
 @pytest.mark.parametrize("nonsense", ["", b"", 7, ("good", ""), [None]])
-def test_a_secret_that_is_none_is_refused(tmp_path: Path, nonsense: Any) -> None:
+def test_an_empty_or_wrongly_typed_secret_is_refused(tmp_path: Path, nonsense: Any) -> None:
     with pytest.raises(ConfigurationError, match="fingerprint_secret") as refused:
         EffectLog(tmp_path / "log.db", fingerprint_secret=nonsense)
     assert "good" not in str(refused.value)

@@ -58,7 +58,9 @@ def test_the_caller_gets_the_unanswered_requests_error(
         assert (pay(), providers.requests) == ("a", {"a": 4})
 
 
-async def test_an_effects_own_retry_ends_with_that_error_too(log: EffectLog, providers: Providers) -> None:
+async def test_an_effects_own_retry_raises_the_unanswered_requests_error(
+    log: EffectLog, providers: Providers
+) -> None:
     providers.errors["a"] = [ConnectionResetError(), ConnectionRefusedError()]
     with pytest.raises(RunFailed, match="ConnectionResetError"):
         await log.run(failing_over(charging("not_applied", retry=Retry(max_attempts=2, delay=0))))
@@ -82,7 +84,9 @@ async def test_a_caught_lost_answer_is_not_replayed_as_a_refusal(
     assert providers.requests == {"a": 2, "b": 1}
 
 
-async def test_undeclared_refusals_alone_stay_what_they_are(log: EffectLog, providers: Providers) -> None:
+async def test_undeclared_refusals_without_a_lost_answer_are_raised_unchanged(
+    log: EffectLog, providers: Providers
+) -> None:
     pay = task(charging(""), "caller", key="{name}")
     providers.errors["a"] = [ConnectionRefusedError(f"number {number}") for number in range(3)]
     for number in range(3):
@@ -90,7 +94,9 @@ async def test_undeclared_refusals_alone_stay_what_they_are(log: EffectLog, prov
             await log.run(pay, "a")
 
 
-async def test_the_refusals_delay_still_counts(log: EffectLog, providers: Providers) -> None:
+async def test_a_refused_resends_retry_after_delays_the_next_attempt(
+    log: EffectLog, providers: Providers
+) -> None:
     providers.errors["a"] = [TimeoutError(), refusal := ConnectionRefusedError()]
     refusal.retry_after = 3600
     async with log.worker(tasks=[pay := task(charging("not_applied"))]):
@@ -117,7 +123,9 @@ async def test_only_an_answer_about_the_operation_is_final(log: EffectLog, provi
 
 
 @pytest.mark.parametrize("final", [LookupError, ()])
-async def test_a_refusal_is_recognised_without_from(log: EffectLog, providers: Providers, final: Any) -> None:
+async def test_a_refused_resend_is_recognised_behind_raise_from_none(
+    log: EffectLog, providers: Providers, final: Any
+) -> None:
     @effect(key="charge:{name}", in_doubt="resend", final=final)
     def charge(name: str) -> str:
         try:
@@ -132,7 +140,7 @@ async def test_a_refusal_is_recognised_without_from(log: EffectLog, providers: P
             await log.run(pay)
 
 
-async def test_a_fallbacks_decline_is_not_the_refusal_that_it_follows(
+async def test_a_fallbacks_final_error_is_not_mistaken_for_a_refused_resend(
     log: EffectLog, providers: Providers
 ) -> None:
     pay = failing_over(charging("not_applied", final=LookupError, destination=STRIPE.replace(settle=0)))
@@ -142,7 +150,7 @@ async def test_a_fallbacks_decline_is_not_the_refusal_that_it_follows(
             await log.run(pay)
 
 
-async def test_a_task_that_holds_leaves_an_unproved_failure_to_a_person(
+async def test_on_divergence_hold_holds_a_final_error_after_a_lost_answer(
     log: EffectLog, providers: Providers
 ) -> None:
     providers.errors["a"] = [TimeoutError(), LookupError()]
@@ -173,7 +181,7 @@ with EffectLog(store):
 
 @DECLARED
 @pytest.mark.slow
-def test_after_a_kill_it_is_a_timeout(tmp_path: Path, declared: str) -> None:
+def test_a_refused_resend_after_a_kill_raises_timeout_error(tmp_path: Path, declared: str) -> None:
     (script := tmp_path / "shop.py").write_text(KILLED, encoding="utf-8")
     stages = ["kill", "down"] if declared else ["down", "kill", "down"]
     for stage in stages:

@@ -45,7 +45,9 @@ def row(state: EffectState, *, final: bool = False, **changes: Any) -> EffectRow
         (row(FAILED), NextStep.SEND),
     ],
 )
-def test_each_state_has_one_answer(effect_row: EffectRow | None, expected: NextStep) -> None:
+def test_the_recorded_effect_state_decides_the_next_step(
+    effect_row: EffectRow | None, expected: NextStep
+) -> None:
     assert next_step(effect_row, call({"order": "o", "cents": "c"})) is expected
 
 
@@ -64,7 +66,7 @@ def test_each_state_has_one_answer(effect_row: EffectRow | None, expected: NextS
         ({"order": "o", "cents": "c"}, {"order": "p", "cents": "d"}, {}, ["cents", "order"]),
     ],
 )
-def test_other_arguments_are_another_operation(
+def test_changed_arguments_conflict_unless_a_new_parameter_has_its_default(
     state: EffectState,
     stored: dict[str, str],
     given: dict[str, str],
@@ -82,7 +84,7 @@ def test_other_arguments_are_another_operation(
 
 
 @pytest.mark.parametrize("state", [STARTED, COMPLETED, FAILED])
-def test_another_effect_function_is_another_operation(state: EffectState) -> None:
+def test_another_effect_function_under_the_same_key_conflicts(state: EffectState) -> None:
     advice = "declare name='a refund'.*leave the other's as it is: this run would send a refund"
     with pytest.raises(EffectConflict, match=advice):
         next_step(row(state, name="a refund"), call({"order": "o", "cents": "c"}))

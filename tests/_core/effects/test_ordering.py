@@ -47,7 +47,7 @@ async def in_any_order(names: list[str]) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("seed", range(12))
-async def test_gathered_in_another_order_each_gets_its_own(log: EffectLog, seed: int) -> None:
+async def test_effects_gathered_in_another_order_replay_their_own_results(log: EffectLog, seed: int) -> None:
     chance.seed(seed)
     names = list("abcdef")
     record = await executed(log, in_any_order, names)
@@ -131,7 +131,7 @@ async def conflicting_branches(_: Any = None) -> str:
     return name
 
 
-async def test_a_body_that_branches_at_random_finishes_by_key(log: EffectLog) -> None:
+async def test_a_retry_that_takes_another_branch_warns_and_succeeds(log: EffectLog) -> None:
     with pytest.warns(EffectLogWarning, match="part:p"):
         record = await executed(log, conflicting_branches)
     assert record.result == "q"

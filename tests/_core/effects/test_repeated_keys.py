@@ -64,7 +64,7 @@ def twice() -> list[str]:
     return [pay("a"), pay("a", 5), pay(order="a"), pay("a")]
 
 
-async def test_again_with_the_same_arguments_gives_the_record_and_one_warning(log: EffectLog) -> None:
+async def test_a_repeated_call_returns_the_recorded_result_and_warns_once(log: EffectLog) -> None:
     with pytest.warns(EffectLogWarning, match="used again") as caught:
         record = await executed(log, twice)
     assert record.result == ["paid a 5"] * 4
@@ -95,7 +95,7 @@ def first_replays() -> str:
     return value
 
 
-async def test_a_replay_is_no_second_use(log: EffectLog) -> None:
+async def test_a_replay_does_not_warn_of_a_repeated_key(log: EffectLog) -> None:
     with no_warning():
         record = await executed(log, first_replays)
     assert outcomes(record) == ["error", "succeeded"]
@@ -157,7 +157,7 @@ async def one_waiter_leaves() -> list[Any]:
     return [await first, await waiters[1], await waiters[2], waiters[0].cancelled()]
 
 
-async def test_a_waiter_that_is_cancelled_takes_nobody_along(log: EffectLog) -> None:
+async def test_cancelling_one_waiter_on_a_key_does_not_cancel_the_others(log: EffectLog) -> None:
     with pytest.warns(EffectLogWarning, match="used again"):
         record = await executed(log, one_waiter_leaves)
     assert record.result == ["aslow", "aslow", "aslow", True]

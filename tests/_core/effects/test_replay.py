@@ -131,7 +131,7 @@ def says_it(text: str) -> str:
 
 
 @pytest.mark.parametrize("text", ["odd_when_encoded", "odd_when_decoded"])
-async def test_an_error_of_the_codec_itself_does_not_send_it_again(tmp_path: Path, text: str) -> None:
+async def test_a_codec_error_fails_the_run_without_a_resend(tmp_path: Path, text: str) -> None:
     async with EffectLog(str(tmp_path / "odd.db"), codec=OddCodec(), check_store=False) as odd:
         record = await executed(odd, says_it, text)
     assert calls == [text]
@@ -355,14 +355,14 @@ def returns_unstorable() -> Any:
     return socket.socket
 
 
-async def test_a_run_whose_result_cannot_be_stored_tells_its_waiter_soon(log: EffectLog) -> None:
+async def test_a_run_whose_result_cannot_be_stored_fails_with_encoding_error(log: EffectLog) -> None:
     record = await executed(log, returns_unstorable)
     assert record.state == "failed"
     assert record.error is not None
     assert record.error.type.endswith("EncodingError")
 
 
-async def test_values_the_record_cannot_hold_do_not_hide_behind_other_errors(log: EffectLog) -> None:
+async def test_an_unstorable_argument_raises_and_a_lost_answer_holds_the_run(log: EffectLog) -> None:
     with pytest.raises(EncodingError):
         await log.enqueue(returns_odd, lambda: None)
     with pytest.raises(RunHeld):

@@ -100,7 +100,7 @@ async def test_workers_and_calling_tasks_save_the_commit_too(log, commits):
     ],
     ids=["functools", "wrapt"],
 )
-async def test_a_decorator_between_the_two_decides_the_result(log, between):
+async def test_a_decorator_between_task_and_effect_decides_the_result(log, between):
     assert await log.run(sender(between=between), "ada") == "SENT"
 
 
@@ -181,7 +181,7 @@ async def test_the_record_does_not_wait_for_a_blocked_event_loop(log, commits, m
 
 
 @both_forms
-async def test_a_refused_end_keeps_the_record(log, commits, is_async):
+async def test_the_effect_stays_completed_if_its_run_was_force_cancelled(log, commits, is_async):
     begun, cancelled = threading.Event(), threading.Event()
     run = await log.enqueue(sender(lambda: begun.set() or cancelled.wait(20), is_async=is_async), "ada")
     async with log.worker():
@@ -212,7 +212,7 @@ async def test_a_result_after_a_cancellation_is_recorded_and_the_run_stays_cance
     assert (record.state, record.effects[0].result) == ("cancelled", "sent")
 
 
-async def test_an_end_that_the_store_fails_on_keeps_the_record(failing, commits):
+async def test_the_effect_is_recorded_even_if_storing_the_attempts_end_fails(failing, commits):
     def fail(commands):
         if holds(commands, "EndAttempt") and "FinishEffect" not in commits:
             return StoreError("a trigger rejects the run's row", transient=False)

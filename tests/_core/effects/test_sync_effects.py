@@ -64,7 +64,7 @@ async def told(path: Path, task: object, runs: int = RUNS) -> list[warnings.Warn
     return [warning for warning in caught if "had to wait" in str(warning.message)]
 
 
-async def test_it_is_said_once_with_the_effect_and_the_remedy_at_the_call(tmp_path: Path) -> None:
+async def test_a_sync_effect_that_blocks_other_runs_warns_once_at_the_call(tmp_path: Path) -> None:
     assert await told(tmp_path / "alone.db", calls, runs=1) == [], "nobody else felt it"
     (warning,) = await told(tmp_path / "runs.db", calls)
     message = str(warning.message)
@@ -83,7 +83,7 @@ async def test_a_short_block_is_not_warned_of(tmp_path: Path, monkeypatch: pytes
     assert await told(tmp_path / "runs.db", calls_short) == []
 
 
-async def test_what_keeps_nobody_waiting_is_not_warned_of(tmp_path: Path) -> None:
+async def test_a_sync_effect_on_a_thread_gets_no_blocking_warning(tmp_path: Path) -> None:
     for number, task in enumerate((calls_in_a_thread, sync_task)):
         assert await told(tmp_path / f"{number}.db", task) == []
 
@@ -103,6 +103,6 @@ async def calls_what_pauses() -> None:
 tried: list[str] = []
 
 
-async def test_a_pause_between_two_requests_blocks_as_much(tmp_path: Path) -> None:
+async def test_a_sync_effects_retry_delay_gets_the_blocking_warning(tmp_path: Path) -> None:
     (warning,) = await told(tmp_path / "runs.db", calls_what_pauses)
     assert "felt.pauses" in str(warning.message)

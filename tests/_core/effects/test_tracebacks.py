@@ -75,7 +75,7 @@ async def test_frames_of_effectlog_are_left_out_and_the_cause_is_kept(log: Effec
     assert text.index("Declined: no money") < text.index("LookupError: no answer")
 
 
-async def test_a_final_failure_ends_with_where_it_came_from_on_replay_too(log: EffectLog) -> None:
+async def test_a_replayed_final_errors_traceback_ends_with_the_original_frames(log: EffectLog) -> None:
     record = await executed(log, is_declined)
     assert len(record.attempts) == 2
     text = traceback_of(record)
@@ -87,7 +87,7 @@ async def test_a_final_failure_ends_with_where_it_came_from_on_replay_too(log: E
     assert effect_error.traceback in text
 
 
-def test_what_breaks_inside_effectlog_is_still_found_there() -> None:
+def test_an_internal_errors_traceback_keeps_effectlogs_frames() -> None:
     with pytest.raises(DecodingError) as raised:
         convert("x", int)
     assert raised.value.__traceback__ is not None

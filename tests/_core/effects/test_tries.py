@@ -69,7 +69,7 @@ async def test_after_an_outage_only_another_card_is_another_operation(log, provi
     assert len((await record_of(log, pay)).effects) == records
 
 
-async def test_a_doubt_admits_only_its_own_card_whatever_the_body_catches(log, providers) -> None:
+async def test_a_doubt_conflicts_with_another_card_even_if_the_body_catches_it(log, providers) -> None:
     charge = charging()
 
     @lending
@@ -117,7 +117,9 @@ async def test_a_late_success_of_the_first_card_outranks_the_decline_of_the_seco
 
 
 @pytest.mark.parametrize("contract", [None, DEDUPLICATES], ids=["no contract", "deduplicating"])
-async def test_a_decline_after_a_lost_answer_is_no_proof(log, providers, contract) -> None:
+async def test_a_decline_after_a_lost_answer_stays_in_doubt_and_blocks_other_cards(
+    log, providers, contract
+) -> None:
     pay = lending(charging(destination=contract, own_key=bool(contract)))
     times_out("A", Declined())
     await fails(log, pay, "A", TimeoutError)
@@ -129,7 +131,7 @@ async def test_a_decline_after_a_lost_answer_is_no_proof(log, providers, contrac
 
 
 @pytest.mark.parametrize("card_in_key", [False, True])
-async def test_not_applied_under_the_same_id_is_no_proof_until_it_is_confirmed(log, providers, card_in_key):
+async def test_another_card_conflicts_until_resolved_with_new_operation(log, providers, card_in_key):
     key = "charge:{card}" if card_in_key else "charge"
 
     @lending
@@ -151,7 +153,7 @@ async def test_not_applied_under_the_same_id_is_no_proof_until_it_is_confirmed(l
         await log.resolve(doubt.run_id, paid.key, NotApplied(new_operation=True), by="Ada")
 
 
-async def test_a_failure_from_before_ignore_is_no_proof_and_a_worker_finishes_its_run(log, providers) -> None:
+async def test_a_run_older_than_ignore_refuses_another_card_and_a_worker_finishes_it(log, providers) -> None:
     charge = charging()
     before = task(charge, "caller", key="order")
     providers.down("A")
@@ -258,7 +260,9 @@ async def test_a_paid_order_is_finished_with_another_token_and_a_warning(log, pr
 
 
 @pytest.mark.parametrize(("name", "error"), [("form", ConnectionRefusedError), ("card", Declined)])
-async def test_no_replay_hides_a_derived_value_or_the_cause_of_a_decline(log, providers, name, error) -> None:
+async def test_a_completed_effect_conflicts_on_a_derived_value_or_after_a_decline(
+    log, providers, name, error
+) -> None:
     pay = charges_and_mails(derived=name == "form")
     providers.errors["mail"] = [error()]
     with pytest.raises(error):
@@ -338,7 +342,7 @@ async def test_a_refused_step_is_not_repeated_past_an_older_doubt(log, providers
     await fails(log, pay, "B", EffectConflict)
 
 
-async def test_an_inner_runs_not_applied_is_no_proof_either(log, providers) -> None:
+async def test_an_inner_runs_doubt_blocks_other_steps_until_new_operation(log, providers) -> None:
     by_card = lending(charging(destination=DEDUPLICATES, own_key=True))
 
     @lending
@@ -414,7 +418,7 @@ async def test_a_later_call_may_skip_a_declared_alert(log, providers, recwarn) -
     assert (providers.applied, recwarn.list) == (["alert", "B"], [])
 
 
-async def test_a_person_lets_one_way_pass_and_is_asked_again_about_the_next(log, providers) -> None:
+async def test_each_new_divergence_needs_its_own_approval(log, providers) -> None:
     pay = takes_steps(on_divergence="hold")
     await fails(log, pay, "AX!", LookupError)
     with pytest.raises(RunHeld) as held:

@@ -124,7 +124,7 @@ async def test_the_first_attempt_gets_the_real_value(tmp_path: Path, result: Any
 
 
 @pytest.mark.filterwarnings("ignore:.*was used again:effectlog.EffectLogWarning")
-async def test_a_repeated_call_in_that_attempt_gets_it_too(log: EffectLog) -> None:
+async def test_a_repeated_call_in_the_first_attempt_gets_the_real_value(log: EffectLog) -> None:
     @durable_task
     async def order() -> bool:
         one, other = await asyncio.gather(odd_async(), odd_async())
@@ -190,7 +190,7 @@ async def test_any_use_in_a_replay_fails_the_run_whatever_is_caught(log: EffectL
 
 
 @pytest.mark.parametrize("bare", [False, True])
-async def test_returning_it_is_a_use(log: EffectLog, bare: bool) -> None:
+async def test_returning_a_replayed_unstorable_result_fails_the_run(log: EffectLog, bare: bool) -> None:
     @durable_task(retry=AGAIN)
     def returns() -> Any:
         result = odd()
@@ -205,13 +205,13 @@ async def test_returning_it_is_a_use(log: EffectLog, bare: bool) -> None:
 @pytest.mark.parametrize(
     "use", [id, lambda x: x is None, lambda x: logging.getLogger("shop").warning("got %s", x)]
 )
-async def test_a_caller_that_ignores_or_logs_it_goes_on(log: EffectLog, use: Any) -> None:
+async def test_ignoring_or_logging_a_replayed_unstorable_result_is_allowed(log: EffectLog, use: Any) -> None:
     given["use"] = use
     assert await log.run(replays) == "done"
     assert sent == ["odd", "mail"]
 
 
-async def test_raising_an_error_with_it_is_a_use(log: EffectLog) -> None:
+async def test_raising_an_error_with_a_replayed_unstorable_result_fails_the_run(log: EffectLog) -> None:
     @durable_task(retry=AGAIN)
     def order() -> None:
         result = odd()
@@ -222,7 +222,7 @@ async def test_raising_an_error_with_it_is_a_use(log: EffectLog) -> None:
         await log.run(order)
 
 
-async def test_asyncio_passes_it_on(log: EffectLog) -> None:
+async def test_asyncio_can_pass_on_a_replayed_unstorable_result(log: EffectLog) -> None:
     @durable_task(retry=AGAIN)
     async def order() -> None:
         await asyncio.gather(asyncio.wait_for(odd_async(), 10), asyncio.to_thread(odd))
@@ -251,7 +251,7 @@ async def test_a_transactional_effect_is_committed_once(log: EffectLog) -> None:
     assert await log.run(order) == 0
 
 
-async def test_a_look_up_may_find_such_a_result(log: EffectLog) -> None:
+async def test_a_look_up_may_return_an_unstorable_result(log: EffectLog) -> None:
     @effect(key="lost", in_doubt=lambda: Applied(Receipt()), retry=AGAIN)
     def lost() -> Receipt:
         raise TimeoutError
@@ -267,7 +267,7 @@ async def test_a_look_up_may_find_such_a_result(log: EffectLog) -> None:
     assert sent == ["re_1"]
 
 
-async def test_what_helps_is_named_first_and_works(log: EffectLog) -> None:
+async def test_the_error_suggests_resolve_then_retry_and_that_fixes_the_run(log: EffectLog) -> None:
     run = await log.enqueue(looks)
     async with log.worker():
         for _ in range(2):
@@ -375,7 +375,7 @@ async def test_an_unknown_tag_releases_the_run(tmp_path: Path, where: str) -> No
     assert "only a process that knows it can resume" in record.attempts[-1].error.message
 
 
-async def test_a_tasks_own_result_has_to_be_mended_first(log: EffectLog) -> None:
+async def test_an_unstorable_task_result_fails_with_advice_to_fix_it_and_retry(log: EffectLog) -> None:
     run = await log.enqueue(returns_a_file)
     async with log.worker():
         with pytest.raises(

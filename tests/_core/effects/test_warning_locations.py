@@ -130,7 +130,7 @@ def catches_a_runtime_error() -> str:
     return "nothing"
 
 
-async def test_an_error_of_the_users_that_looks_like_ours_stays_what_it_is(log: EffectLog) -> None:
+async def test_a_users_runtime_error_that_mentions_stop_iteration_is_unchanged(log: EffectLog) -> None:
     record = await executed(log, catches_a_runtime_error)
     assert record.result == "generator raised StopIteration"
 

@@ -61,7 +61,7 @@ async def test_one_read_serves_all_that_waited(log: EffectLog, store: Counting) 
     assert store.reads <= WAITERS / 10
 
 
-async def test_a_failure_and_a_run_that_is_not_there_reach_every_waiter(log: EffectLog) -> None:
+async def test_every_waiter_for_a_purged_run_gets_run_not_found(log: EffectLog) -> None:
     run = await log.enqueue(waits.with_options(delay=60), True)  # No worker has it yet.
     await run.cancel()
     await log.purge(0)

@@ -56,7 +56,7 @@ async def test_transactions_of_the_engine_are_roots_of_their_own(
     assert all(seen.parent_of(span) != "COMMIT" for span in seen.spans)
 
 
-async def test_an_idle_worker_makes_hundreds_of_traces_a_minute(
+async def test_instrumentation_is_suppressed_for_the_store_but_not_for_effects(
     store: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Packages that trace every statement of a driver look for this mark."""

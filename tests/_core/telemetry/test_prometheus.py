@@ -170,7 +170,7 @@ def test_every_instrument_has_a_name_that_prometheus_takes() -> None:
         assert prometheus.metric_name(name, unit).replace("_", "").isalnum()
 
 
-def test_zeros_of_many_tasks_leave_no_place_for_what_is_counted(seen: Seen) -> None:
+def test_zero_series_of_many_tasks_leave_room_for_real_counts(seen: Seen) -> None:
     """OpenTelemetry's SDK keeps 2,000 series of a counter, and puts all others into one."""
     telemetry.serves(tuple(f"one of many: {number}" for number in range(500)))
     listener = meters.meters()

@@ -117,7 +117,7 @@ async def test_a_worker_that_is_killed_for_its_request_has_not_crashed(
     assert (len(destination.requests()), len(destination.effects())) == (2, 1)
 
 
-async def test_without_a_limit_all_is_finished_and_a_kill_counts_as_no_crash(
+async def test_a_drain_without_a_limit_marks_its_run_and_finishes_it(
     field: Field, destination: CountingDestination
 ) -> None:
     async with EffectLog(field.db) as log:

@@ -190,7 +190,7 @@ RUNS, WAVES, APART = 200, 5, 0.4
 
 
 @pytest.mark.slow
-async def test_two_hundred_delayed_runs_happen_once_though_workers_die_as_they_become_due(
+async def test_delayed_runs_all_succeed_and_none_starts_early_despite_worker_kills(
     field: Field, log: EffectLog
 ) -> None:
     workers = [field.worker() for _ in range(2)]

@@ -44,7 +44,9 @@ async def test_a_store_that_is_away_for_half_a_lease_costs_nothing(field: Field)
         assert len((await run.record()).attempts) == 1
 
 
-async def test_a_worker_that_cannot_claim_is_alive_and_says_so(field: Field, log: EffectLog) -> None:
+async def test_a_worker_counts_as_alive_while_the_store_is_locked_and_then_resumes(
+    field: Field, log: EffectLog
+) -> None:
     engine = log.run_service.engine
     store = engine.store
     async with EffectLog(field.db) as working, working.worker(name="w"):

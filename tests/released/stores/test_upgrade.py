@@ -125,7 +125,7 @@ def test_every_run_is_read_as_it_was(sample: Path, store: str, app: Any) -> None
         assert differences(expected(sample), contents(opened.sync)) == {}
 
 
-def test_a_known_key_makes_another_run(store: str, app: Any) -> None:
+def test_a_known_key_returns_its_stored_run_and_a_purged_key_makes_a_new_one(store: str, app: Any) -> None:
     tasks = {name: task for task in vars(app).values() if isinstance(task, Task) for name in task.spec.names}
     with EffectLog(store, fingerprint_secret=app.SECRET) as opened:
         log = opened.sync
@@ -177,7 +177,9 @@ def test_a_pause_and_the_kept_keys_still_hold(store: str, app: Any) -> None:
     [sample for sample in SAMPLES if name_of(sample) not in ("9405030 postgres", "19ea5af postgres")],
     ids=name_of,
 )
-def test_a_command_fails_on_what_is_stored(sample: Path, store: str, tmp_path: Path) -> None:
+def test_commands_migrate_and_read_the_store_of_an_earlier_build(
+    sample: Path, store: str, tmp_path: Path
+) -> None:
     terminal, runs = Terminal(tmp_path, store), expected(sample)["runs"]
     first = (
         "was up to date"
@@ -209,7 +211,9 @@ def pay_by_card(app: Any) -> None:
 
 
 @pytest.mark.slow
-def test_a_worker_repeats_what_was_sent(sample: Path, store: str, app: Any) -> None:
+def test_a_worker_finishes_stored_runs_and_resends_no_completed_effect(
+    sample: Path, store: str, app: Any
+) -> None:
     stored = expected(sample)["runs"]
     undone = {id_: run["idempotency_key"] for id_, run in stored.items() if run["idempotency_key"] in UNDONE}
     with EffectLog(store, fingerprint_secret=app.SECRET) as opened:

@@ -37,7 +37,9 @@ async def store(tmp_path: Path):
     ],
     ids=["a child run", "a timer"],
 )
-async def test_it_is_refused_and_leaves_nothing(store: SqliteStore, command: c.Command) -> None:
+async def test_a_cancelling_run_cannot_create_a_child_run_or_a_timer(
+    store: SqliteStore, command: c.Command
+) -> None:
     assert await store.apply([command]) == [c.Refused(c.Refusal.CANCELLING, "running")]
     assert await store.get("child") is None
     assert not (await store.get("parent")).marks

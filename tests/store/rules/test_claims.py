@@ -38,7 +38,7 @@ def found(command: c.Claim, *answers: Sequence[Any]) -> tuple[list[str], list[cl
         return done.value, asked
 
 
-def test_what_is_due_first_is_claimed_first_whichever_task_it_is_of() -> None:
+def test_runs_are_claimed_in_due_order_across_tasks() -> None:
     command = claim(FREE, TWO_AT_ONCE, limit=2)
     ids, asked = found(command, [LATE, ("last", 3.0, 2, 0)], [(0,)], [EARLY])
     assert ids == ["early", "late"]
@@ -50,24 +50,24 @@ def test_what_is_due_first_is_claimed_first_whichever_task_it_is_of() -> None:
 
 
 @pytest.mark.parametrize(("running", "wanted"), [(0, 2), (1, 1)])
-def test_a_limit_leaves_room_for_so_many(running: int, wanted: int) -> None:
+def test_a_claim_takes_only_as_many_runs_as_the_concurrency_limit_allows(running: int, wanted: int) -> None:
     ids, asked = found(claim(TWO_AT_ONCE), [(running,)], [EARLY, LATE, ("last", 3.0, 2, 0)])
     assert ids == ["early", "late"][:wanted]
     assert asked[1] == claims.FindDue(("charge",), wanted, suspects=True)
 
 
 @pytest.mark.parametrize("running", [2, 3])
-def test_a_full_task_is_not_looked_into(running: int) -> None:
+def test_a_task_at_its_concurrency_limit_is_not_searched_for_due_runs(running: int) -> None:
     assert found(claim(TWO_AT_ONCE), [(running,)])[0] == []
 
 
-def test_runs_with_keys_are_asked_for_by_key_and_within_the_room() -> None:
+def test_keyed_runs_are_queried_by_key_within_the_concurrency_limit() -> None:
     ids, asked = found(claim(KEYED_AND_TWO), [(1,)], [EARLY])
     assert ids == ["early"]
     assert asked[1] == claims.FindDueKeyed(("ship",), 1, suspects=True)
 
 
-def test_one_suspect_at_most_is_claimed() -> None:
+def test_a_claim_takes_at_most_one_run_suspected_of_crashes() -> None:
     ids, _ = found(claim(FREE), [EARLY, SUSPECT, SECOND_SUSPECT, LATE])
     assert ids == ["suspect", "early", "late"]
 

@@ -93,7 +93,7 @@ def narrow(monkeypatch):
         monkeypatch.setattr(key_turns, name, value)
 
 
-async def test_a_lower_priority_gets_the_room_that_higher_ones_leave(queue):
+async def test_a_lower_priority_gets_the_slots_that_higher_ones_leave(queue):
     for task in ("low", "task", "high"):
         await queue.add([task] * 2, task)
     tasks = c.TaskLimit(("low",), priority=-1), FAIR, c.TaskLimit(("high",), concurrency=1, priority=1)
@@ -101,7 +101,7 @@ async def test_a_lower_priority_gets_the_room_that_higher_ones_leave(queue):
 
 
 @pytest.mark.parametrize("limit", [1, 2, 4, 12])
-async def test_keys_take_turns_under_any_name(queue, limit):
+async def test_keys_take_turns_across_a_tasks_name_and_alias(queue, limit):
     await queue.add("m" * 30 + "a" * 30)
     await queue.add("zz", "alias")
     assert "".join(await queue.claim(FAIR, limit=limit, times=12 // limit)) == "zamzamamamam"
@@ -140,7 +140,7 @@ async def test_a_clock_that_is_set_back_hides_no_key_and_keeps_its_order(task, m
         await queue.store.close()
 
 
-def test_two_tasks_do_not_keep_each_other_walking():
+def test_two_tasks_do_not_prolong_each_others_key_scans():
     cursors, walks, done = claim_loop._Cursors(), c.KeyCursor(rounds_left=1), c.KeyCursor()
     for one, other, walking in [(walks, walks, {"a", "b"}), (done, walks, {"b"}), (walks, done, set())]:
         cursors.move(c.Claimed((), 0.0, {"a": one, "b": other}))
@@ -187,20 +187,20 @@ async def test_ever_greater_keys_starve_no_earlier_key(queue):
     assert taken.count("a") >= 3
 
 
-async def test_behind_a_huge_key_the_oldest_runs_still_go_first(queue):
+async def test_runs_behind_one_keys_large_backlog_are_claimed_oldest_first(queue):
     await queue.add("h" * 300 + "zbya")
     await queue.add("c", "alias")
     assert "".join(await queue.claim(KEYED, limit=2, times=4)) == "hzbyac"
     assert not queue.keys_unseen
 
 
-async def test_an_undo_does_not_wait_behind_a_huge_key(queue):
+async def test_a_run_without_a_key_does_not_wait_behind_one_keys_large_backlog(queue):
     await queue.add("h" * 300)
     await queue.add([None], "alias")
     assert await queue.claim(KEYED, limit=5) == ["h", "None"]
 
 
-async def test_a_claim_by_id_has_the_wider_limit_too(queue):
+async def test_a_claim_by_id_respects_concurrency_per_key(queue):
     ids, task = await queue.add("aaa"), replace(KEYED, per_key=2)
     assert [await queue.claim(task, run_id=one) for one in ids] == [["a"], ["a"], []]
 
@@ -215,7 +215,7 @@ async def test_thousands_of_sleeping_keys_delay_no_other(queue, task):
 
 @pytest.mark.usefixtures("narrow")
 @pytest.mark.parametrize(("task", "passes"), [(KEYED, False), (FAIR, True)])
-async def test_only_a_limit_keeps_a_keys_runs_behind_its_suspect(queue, task, passes):
+async def test_a_run_suspected_of_crashes_blocks_its_key_only_under_a_key_limit(queue, task, passes):
     await queue.add("h" * 10)
     (suspect,) = await queue.add("s")
     for _ in range(c.SUSPECT_CRASHES):
@@ -261,7 +261,7 @@ async def test_any_history_keeps_each_keys_limit_and_order_and_leaves_no_room_un
 
 
 @pytest.mark.usefixtures("narrow")
-async def test_a_worker_walks_on_without_waiting_for_its_next_poll(closed, monkeypatch):
+async def test_a_worker_continues_its_key_scan_without_waiting_for_a_poll(closed, monkeypatch):
     monkeypatch.setattr(claim_loop, "IDLE_INTERVAL", 600.0)
     monkeypatch.setattr(lookout, "POLL", 600.0)
     monkeypatch.setattr(lookout, "DEPUTY_WAITS", 600.0)

@@ -114,7 +114,9 @@ def test_this_machine_names_its_boot() -> None:
     assert abs(clock.monotonic() - time.monotonic()) < 1.0
 
 
-async def test_a_clock_that_ran_out_of_times_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stop_iteration_from_the_clock_raises_an_error_and_does_not_hang(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     clock = MovableClock()
     store = SqliteStore(":memory:", clock=clock)
     await store.open()

@@ -85,7 +85,7 @@ async def test_a_network_file_system_is_refused_before_anything_is_created(
 
 
 @pytest.mark.parametrize("kind", ["fuseblk", "fuse.fuse-overlayfs", "fuse.shfs", "overlay"])
-async def test_a_local_disk_is_refused_for_its_unusual_driver(
+async def test_a_local_disk_with_an_unusual_driver_is_accepted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     folder = tmp_path / "disk"
@@ -135,7 +135,9 @@ async def test_a_file_without_write_ahead_log_is_refused(
 
 
 @not_on_windows("Windows can't sync a folder")
-async def test_a_power_failure_takes_a_backups_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_backup_syncs_its_file_before_the_rename_and_its_folder_after_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The folder, where names are stored, is synced once the copy has its own."""
     named: dict[int, list[str]] = {}
     sync = os.fsync

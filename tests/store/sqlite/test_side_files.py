@@ -237,7 +237,7 @@ async def test_a_new_store_is_its_users_alone_and_one_that_is_there_keeps_its_mo
     assert modes == dict.fromkeys(("log.db", "log.db-wal", "log.db-shm", "lock"), mode)
 
 
-async def test_a_claim_of_a_dead_owner_still_moves_at_once(path: Path) -> None:
+async def test_an_owner_whose_file_is_unlocked_counts_as_dead(path: Path) -> None:
     # The guard must not cost what liveness is for.
     (folder(path) / OWNER).touch()
     store = SqliteStore(path)

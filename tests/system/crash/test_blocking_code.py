@@ -43,7 +43,7 @@ async def test_a_blocked_loop_or_executor_loses_no_lease(
 
 
 @pytest.mark.paced
-async def test_a_lease_lost_to_the_interpreter_lock_is_noticed_and_said(
+async def test_a_worker_that_holds_the_interpreter_lock_loses_its_run_and_sends_nothing(
     store: str, destination: CountingDestination, spawn: Any
 ) -> None:
     """Nothing of the process runs, so the lease is lost.

@@ -140,9 +140,7 @@ AGENTS = {
 
 
 @pytest.mark.parametrize("which", AGENTS)
-async def test_three_tools_of_one_turn_do_each_their_own_once(
-    log: EffectLog, asked: Asked, which: str
-) -> None:
+async def test_three_concurrent_tools_each_send_one_request(log: EffectLog, asked: Asked, which: str) -> None:
     answer = keep_back("mail ann")
     async with log.worker():
         run = await log.enqueue(AGENTS[which], CALLS)
@@ -160,7 +158,7 @@ async def test_three_tools_of_one_turn_do_each_their_own_once(
 
 
 @pytest.mark.parametrize("which", AGENTS)
-async def test_a_mistake_in_one_tool_leaves_the_others_alone(log: EffectLog, which: str) -> None:
+async def test_an_error_in_one_tool_does_not_resend_another_tools_request(log: EffectLog, which: str) -> None:
     answer = keep_back("mail ann")
     calls = ["mail ann", "mistake"]
     async with log.worker():
@@ -174,7 +172,7 @@ async def test_a_mistake_in_one_tool_leaves_the_others_alone(log: EffectLog, whi
 
 @pytest.mark.slow
 @pytest.mark.parametrize("which", AGENTS)
-async def test_three_tools_of_one_turn_crash_anywhere(which: str) -> None:
+async def test_three_concurrent_tools_pass_the_crash_matrix(which: str) -> None:
     report = await run_matrix(AGENTS[which], CALLS, faults=("crash",))
     report.raise_if_unsafe()
     assert {result.state for result in report.results} == {"succeeded"}

@@ -79,7 +79,9 @@ async def test_the_next_worker_goes_on_after_a_drain(log: EffectLog, asked: Aske
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_a_cancelled_run_is_cancelled(log: EffectLog, reached: Reached, way: str) -> None:
+async def test_a_run_with_an_open_question_is_cancelled_and_refuses_approval(
+    log: EffectLog, reached: Reached, way: str
+) -> None:
     answer = keep_back("mail ann")
     async with log.worker():
         run = await log.enqueue(*makes(way, "mail ann", "pay bob"))
@@ -166,7 +168,7 @@ async def test_an_error_beside_a_question_asks_nobody_twice(log: EffectLog, aske
     assert requests() == {"pay bob": 1}
 
 
-async def test_a_run_without_attempts_fails_over_a_mere_question(
+async def test_a_run_out_of_attempts_fails_despite_an_open_question(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
@@ -182,7 +184,7 @@ async def test_a_run_without_attempts_fails_over_a_mere_question(
 
 
 @pytest.mark.parametrize("turns", range(4))
-async def test_an_error_just_before_a_waiting_call_looks_fails_the_run(
+async def test_an_error_just_before_a_waiting_call_polls_fails_the_run(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch, turns: int
 ) -> None:
     monkeypatch.setattr("effectlog._core.attempt.concurrent_work.STALLED_AFTER", SOON)
@@ -286,7 +288,7 @@ async def leaves_a_request() -> str:
     return "done"
 
 
-async def test_a_request_that_was_left_is_recorded_before_the_end(log: EffectLog) -> None:
+async def test_a_cancelled_callers_request_is_recorded_before_the_run_ends(log: EffectLog) -> None:
     answer = keep_back("mail ann")
     async with log.worker():
         run = await log.enqueue(leaves_a_request)
@@ -298,7 +300,7 @@ async def test_a_request_that_was_left_is_recorded_before_the_end(log: EffectLog
         assert states(await run.record()) == {"mail:ann": "completed"}
 
 
-async def test_a_request_that_was_left_gets_one_lease(tmp_path: Path) -> None:
+async def test_an_attempt_ends_although_a_cancelled_callers_request_hangs(tmp_path: Path) -> None:
     keep_back("mail ann")
     async with EffectLog(tmp_path / "runs.db", lease=0.9) as log, log.worker():
         run = await log.enqueue(leaves_a_request)
@@ -337,7 +339,9 @@ async def is_impatient_beside(limit: str) -> list[str]:
 
 
 @pytest.mark.parametrize("limit", TIME_LIMITS)
-async def test_a_time_limit_has_its_caller_back_at_once(log: EffectLog, limit: str) -> None:
+async def test_a_timeout_in_a_branch_raises_at_once_and_the_request_completes(
+    log: EffectLog, limit: str
+) -> None:
     answer = keep_back("mail ann")
     async with log.worker():
         run = await log.enqueue(is_impatient_beside, limit)
@@ -357,7 +361,7 @@ async def is_impatient_itself() -> str:
         return "took too long"
 
 
-async def test_a_request_in_the_bodys_own_strand_is_cut_short_as_ever(log: EffectLog) -> None:
+async def test_a_timeout_in_the_task_body_itself_interrupts_the_request(log: EffectLog) -> None:
     keep_back("mail ann")
     async with log.worker():
         assert await (await log.enqueue(is_impatient_itself)).result(SOON) == "took too long"
@@ -373,7 +377,7 @@ async def cancels_at_once() -> str:
     return "done"
 
 
-async def test_a_request_that_has_not_begun_does_not_begin(log: EffectLog) -> None:
+async def test_a_call_cancelled_before_its_request_starts_sends_nothing(log: EffectLog) -> None:
     async with log.worker():
         run = await log.enqueue(cancels_at_once)
         assert await run.result(SOON) == "done"

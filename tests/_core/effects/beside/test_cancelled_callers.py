@@ -39,7 +39,7 @@ Reached = Callable[..., Awaitable[RunRecord]]
 
 @pytest.mark.parametrize("order", [("mail ann", "pay bob"), ("pay bob", "mail ann")], ids=" ".join)
 @pytest.mark.parametrize("way", WAYS)
-async def test_a_question_beside_it_leaves_it_alone(
+async def test_a_concurrent_question_does_not_interrupt_a_request(
     log: EffectLog, reached: Reached, way: str, order: tuple[str, str]
 ) -> None:
     answer = keep_back("mail ann")
@@ -147,7 +147,7 @@ async def mails_beside(how: str, what: str) -> None:
 
 @pytest.mark.parametrize("what", BESIDE)
 @pytest.mark.parametrize("how", HOW)
-async def test_whatever_ends_beside_it_leaves_it_alone(log: EffectLog, how: str, what: str) -> None:
+async def test_a_request_completes_once_however_its_sibling_ends(log: EffectLog, how: str, what: str) -> None:
     answer = keep_back("mail ann")
     async with log.worker():
         run = await log.enqueue(mails_beside, how, what)
@@ -180,7 +180,7 @@ async def mails_again() -> Any:
     return await mail("ann")
 
 
-async def test_who_calls_it_again_gets_the_answer_of_the_first_request(log: EffectLog) -> None:
+async def test_a_call_repeated_after_cancellation_gets_the_first_requests_result(log: EffectLog) -> None:
     answer = keep_back("mail ann")
     async with log.worker():
         run = await log.enqueue(mails_again)

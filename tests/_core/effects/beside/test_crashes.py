@@ -26,7 +26,9 @@ def tests_store(request: pytest.FixtureRequest) -> str | None:
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_a_request_beside_a_question(tests_store: str | None, way: str) -> None:
+async def test_a_request_and_a_concurrent_question_pass_the_crash_matrix(
+    tests_store: str | None, way: str
+) -> None:
     calls = sorted(["mail ann", "pay bob"], key=lambda call: call != FIRST.get(way, "mail ann"))
     task, *arguments = makes(way, *calls)
     report = await run_matrix(task, *arguments, faults=CRASH, store=tests_store)
@@ -41,7 +43,7 @@ async def test_a_request_beside_a_question(tests_store: str | None, way: str) ->
 
 
 @pytest.mark.parametrize("way", ["task group", "pool"])
-async def test_two_questions(tests_store: str | None, way: str) -> None:
+async def test_two_concurrent_questions_pass_the_crash_matrix(tests_store: str | None, way: str) -> None:
     task, *arguments = makes(way, "pay ann", "pay bob")
     report = await run_matrix(task, *arguments, faults=CRASH, store=tests_store)
     report.raise_if_unsafe()
@@ -49,7 +51,7 @@ async def test_two_questions(tests_store: str | None, way: str) -> None:
 
 
 @pytest.mark.parametrize("way", ["gather", "pool"])
-async def test_a_doubt_and_a_question(tests_store: str | None, way: str) -> None:
+async def test_a_doubt_after_a_crash_blocks_no_concurrent_effect(tests_store: str | None, way: str) -> None:
     """A crash in the middle of a payment under ``hold`` leaves a person two things to decide."""
     task, *arguments = makes(way, "wire ann", "pay bob", "mail eve")
     report = await run_matrix(task, *arguments, faults=CRASH, store=tests_store)
@@ -61,7 +63,7 @@ async def test_a_doubt_and_a_question(tests_store: str | None, way: str) -> None
     assert held.effects["pay:bob"].accepted == 1, "nor an approved payment"
 
 
-async def test_real_kills() -> None:
+async def test_a_request_and_a_concurrent_question_survive_real_kills() -> None:
     task, *arguments = makes("task group", "mail ann", "pay bob")
     report = await run_matrix(task, *arguments, faults=CRASH, kill=True)
     report.raise_if_unsafe()
@@ -120,7 +122,9 @@ async def less_regular(program: str) -> Any:
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-async def test_a_less_regular_program(tests_store: str | None, program: str) -> None:
+async def test_timeouts_semaphores_and_sibling_errors_pass_the_crash_matrix(
+    tests_store: str | None, program: str
+) -> None:
     loses_answer.add("a mistake")
     report = await run_matrix(less_regular, program, faults=CRASH, store=tests_store)
     report.raise_if_unsafe()

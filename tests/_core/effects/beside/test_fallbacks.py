@@ -140,7 +140,7 @@ async def settle(log: EffectLog, run: Run[Any], first: str) -> None:
 @pytest.mark.parametrize("beside", [False, True], ids=["alone", "beside a request"])
 @pytest.mark.parametrize("first", FIRST)
 @pytest.mark.parametrize("limit", LIMITS)
-async def test_a_time_limit_makes_no_other_payment(
+async def test_a_timeout_around_a_question_or_doubt_sends_no_fallback(
     log: EffectLog, reached: Reached, limit: str, first: str, beside: bool
 ) -> None:
     if first != "question":
@@ -177,7 +177,9 @@ async def calls_twice() -> str:
         await asyncio.gather(first, return_exceptions=True)
 
 
-async def test_nor_does_the_time_limit_of_a_second_caller(log: EffectLog, reached: Reached) -> None:
+async def test_a_second_callers_timeout_on_a_question_sends_no_fallback(
+    log: EffectLog, reached: Reached
+) -> None:
     async with log.worker():
         run = await log.enqueue(calls_twice)
         await reached(run, "held")
@@ -197,7 +199,9 @@ async def is_impatient_and_wrong() -> str:
             raise ValueError("a mistake afterwards")
 
 
-async def test_a_time_limit_ends_while_the_question_is_being_stored(store: str, asked: Asked) -> None:
+async def test_a_timeout_while_the_question_is_being_stored_sends_no_fallback(
+    store: str, asked: Asked
+) -> None:
     async def takes_its_time() -> None:  # On the engine's loop.
         await asyncio.sleep(0.6)
 
@@ -226,7 +230,7 @@ def is_impatient_on_threads(first: str) -> str:
 
 
 @pytest.mark.parametrize("first", ["question", "doubt"])
-async def test_a_thread_that_waits_no_longer_makes_no_other_payment(
+async def test_a_future_timeout_on_a_question_or_doubt_sends_no_fallback(
     log: EffectLog, reached: Reached, first: str
 ) -> None:
     if first == "doubt":
@@ -286,7 +290,9 @@ async def goes_on(how: str) -> str:
 
 
 @pytest.mark.parametrize("how", CATCHES)
-async def test_what_follows_a_caught_question_is_not_sent(log: EffectLog, asked: Asked, how: str) -> None:
+async def test_an_effect_after_a_swallowed_hold_is_not_sent_until_approval(
+    log: EffectLog, asked: Asked, how: str
+) -> None:
     beside = {"mail ann": 1} if "mail" in how or how in ("returns_exceptions", "catches_the_group") else {}
     async with log.worker():
         run = await log.enqueue(goes_on, how)

@@ -33,7 +33,9 @@ async def test_of_two_questions_the_one_that_is_answered_is_paid(
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_an_answer_counts_while_others_are_at_work(log: EffectLog, asked: Asked, way: str) -> None:
+async def test_an_approved_effect_is_sent_while_another_request_is_in_flight(
+    log: EffectLog, asked: Asked, way: str
+) -> None:
     answer = keep_back("mail eve")
     async with log.worker():
         run = await log.enqueue(*makes(way, "pay ann", "mail eve", "pay bob"))
@@ -51,7 +53,9 @@ async def test_an_answer_counts_while_others_are_at_work(log: EffectLog, asked: 
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_a_no_counts_while_others_are_at_work(log: EffectLog, reached: Reached, way: str) -> None:
+async def test_a_rejection_fails_the_run_and_a_concurrent_request_completes(
+    log: EffectLog, reached: Reached, way: str
+) -> None:
     answer = keep_back("mail eve")
     async with log.worker():
         run = await log.enqueue(*makes(way, "pay ann", "mail eve"))

@@ -86,7 +86,9 @@ async def _shielded() -> str:
     [has_its_own_loop, has_a_loop_on_a_thread, has_a_thread, has_a_group_in_a_group, shields],
     ids=lambda task: task.__name__,
 )
-async def test_it_is_made_once_wherever_it_runs(log: EffectLog, task: Any) -> None:
+async def test_a_request_is_sent_once_on_any_loop_or_thread_if_a_sibling_fails(
+    log: EffectLog, task: Any
+) -> None:
     answer = keep_back("mail ann")
     async with log.worker():
         run = await log.enqueue(task)
@@ -105,7 +107,7 @@ def asks_on_its_own_loop() -> list[str]:
     return asyncio.run(main())
 
 
-async def test_a_question_is_asked_on_a_loop_of_its_own(log: EffectLog, asked: Asked) -> None:
+async def test_an_approval_works_inside_a_sync_tasks_own_event_loop(log: EffectLog, asked: Asked) -> None:
     async with log.worker():
         run = await log.enqueue(asks_on_its_own_loop)
         await asked(run)
@@ -150,7 +152,7 @@ async def has_a_client() -> str:
         return str(await beside_a_mistake(lambda: mail_by(opened, "ann")))
 
 
-async def test_its_client_stays_open_for_it(log: EffectLog) -> None:
+async def test_a_requests_client_stays_open_when_a_sibling_fails(log: EffectLog) -> None:
     answer = keep_back("mail ann")
     async with log.worker():
         run = await log.enqueue(has_a_client)
@@ -175,7 +177,7 @@ async def books() -> str:
     return str(await beside_a_mistake(book))
 
 
-async def test_its_transaction_is_committed_once(postgres_database: str) -> None:
+async def test_a_transactional_effect_commits_once_when_a_sibling_fails(postgres_database: str) -> None:
     """On SQLite such effects block, and nobody can interrupt them."""
     connection = await asyncpg.connect(postgres_database)
     await connection.execute("CREATE TABLE bookings (name text)")
@@ -193,7 +195,7 @@ async def test_its_transaction_is_committed_once(postgres_database: str) -> None
 # --- whoever would hear of its error -----------------------------------------------------------
 
 
-async def test_an_error_that_has_no_caller_any_more_makes_no_noise(
+async def test_a_cancelled_callers_error_is_not_logged_as_never_retrieved(
     log: EffectLog, caplog: pytest.LogCaptureFixture
 ) -> None:
     answer = keep_back("mail ann")

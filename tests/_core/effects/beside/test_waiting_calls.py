@@ -99,7 +99,7 @@ async def test_lost_answers_stop_only_their_own_payments(log: EffectLog, reached
 
 
 @pytest.mark.parametrize(("way", "places"), [("semaphore", 2), ("to_thread", 2), ("pool", 4)])
-async def test_a_question_takes_one_place_of_several(
+async def test_other_calls_proceed_while_a_question_occupies_one_pool_slot(
     log: EffectLog, asked: Asked, way: str, places: int
 ) -> None:
     mails = [f"mail {number}" for number in range(12)]
@@ -114,7 +114,9 @@ async def test_a_question_takes_one_place_of_several(
 
 @pytest.mark.usefixtures("short_limits")
 @pytest.mark.parametrize("way", MANY)
-async def test_a_question_in_the_only_place_holds_the_run(log: EffectLog, asked: Asked, way: str) -> None:
+async def test_a_question_that_occupies_the_only_pool_slot_holds_the_run(
+    log: EffectLog, asked: Asked, way: str
+) -> None:
     mails = [f"mail {number}" for number in range(5)]
     async with log.worker():
         run = await log.enqueue(MANY[way], 1, ["pay bob", *mails])
@@ -203,7 +205,9 @@ TILLS = {"loop": pays_out_of_the_till, "threads": pays_out_of_the_till_on_thread
 @pytest.mark.usefixtures("short_limits")
 @pytest.mark.parametrize("way", TILLS)
 @pytest.mark.parametrize("how", ["request", "code"])
-async def test_a_lock_under_a_question_comes_free(log: EffectLog, asked: Asked, way: str, how: str) -> None:
+async def test_a_lock_held_during_a_question_causes_no_deadlock(
+    log: EffectLog, asked: Asked, way: str, how: str
+) -> None:
     async with log.worker():
         run = await log.enqueue(TILLS[way], how)
         await asked(run)
@@ -279,7 +283,7 @@ async def ended(run: Run[Any]) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-async def test_nothing_is_sent_twice_or_never(log: EffectLog, seed: int) -> None:
+async def test_each_effect_is_sent_exactly_once_in_random_interleavings(log: EffectLog, seed: int) -> None:
     chance.seed(seed)
     async with log.worker():
         answers = asyncio.create_task(approves_all(log))

@@ -82,7 +82,7 @@ async def held(log: EffectLog, until: Any) -> Run[int]:
 @pytest.mark.parametrize(
     "answers", [(Applied(1), Applied(2)), (NotApplied(), Applied(2)), (NotApplied(), NotApplied())]
 )
-async def test_of_two_at_once_one_wins_and_the_other_is_told(
+async def test_the_loser_of_two_concurrent_resolves_gets_the_winners_name(
     log: EffectLog, path: str, until: Any, answers: tuple[Any, Any]
 ) -> None:
     run = await held(log, until)
@@ -101,7 +101,7 @@ async def test_of_two_at_once_one_wins_and_the_other_is_told(
     assert record.effects[0].resolved_by == winner
 
 
-async def test_of_many_at_once_one_wins(log: EffectLog, until: Any) -> None:
+async def test_exactly_one_of_many_concurrent_resolves_succeeds(log: EffectLog, until: Any) -> None:
     run = await held(log, until)
     results = await asyncio.gather(
         *(log.resolve(run.id, "send", Applied(number), by=f"person {number}") for number in range(20)),
@@ -114,7 +114,7 @@ async def test_of_many_at_once_one_wins(log: EffectLog, until: Any) -> None:
     assert requests == ["loses"]
 
 
-async def test_who_and_why_are_kept_and_the_run_goes_on_at_once(log: EffectLog, until: Any) -> None:
+async def test_resolve_records_author_and_evidence_and_resumes_the_run(log: EffectLog, until: Any) -> None:
     run = await log.enqueue(task, "loses")
     async with log.worker():
         await until(run, "held")
@@ -153,7 +153,7 @@ async def why_not(log: EffectLog, run: str, key: str) -> str:
     return told.value.reason
 
 
-async def test_what_is_not_in_doubt_is_refused(log: EffectLog, until: Any) -> None:
+async def test_resolve_refuses_an_effect_that_is_not_in_doubt(log: EffectLog, until: Any) -> None:
     done = await log.enqueue(task, "works")
     refused = await log.enqueue(task, "declined")
     async with log.worker():
@@ -173,7 +173,9 @@ async def test_what_is_not_in_doubt_is_refused(log: EffectLog, until: Any) -> No
 
 
 @pytest.mark.parametrize("by", ["", "  "])
-async def test_nobody_decides_nothing(log: EffectLog, until: Any, by: str) -> None:
+async def test_resolve_refuses_a_blank_author_or_an_invalid_answer(
+    log: EffectLog, until: Any, by: str
+) -> None:
     run = await held(log, until)
     with pytest.raises(ConfigurationError, match="by="):
         await log.resolve(run.id, "send", Applied(8), by=by)

@@ -40,7 +40,9 @@ async def async_task(which: str) -> str:
 @pytest.mark.parametrize(
     ("task", "key"), [(sync_task, "charge"), (async_task, "acharge")], ids=["sync", "async"]
 )
-async def test_a_decision_is_seen_between_two_questions(tmp_path: Any, task: Any, key: str) -> None:
+async def test_a_doubt_resolved_between_two_look_ups_resumes_the_attempt(
+    tmp_path: Any, task: Any, key: str
+) -> None:
     asked.clear()
     async with EffectLog(tmp_path / "runs.db", check_store=False) as log, log.worker():
         run = await log.enqueue(task, "a")

@@ -286,7 +286,7 @@ def own_error(with_answer: bool) -> str:
 
 @new_key
 @pytest.mark.parametrize("with_answer", [True, False])
-async def test_an_error_of_the_programs_own_needs_the_answer_for_a_new_key(
+async def test_a_wrapped_error_gets_a_new_key_only_if_its_cause_is_the_response(
     log: EffectLog, destination: CountingDestination, with_answer: bool
 ) -> None:
     destination.next_request(Fault(applies=False, status=402))
@@ -324,7 +324,7 @@ def no_answer() -> str:
 
 
 @new_key
-async def test_a_request_without_an_answer_has_used_no_key(
+async def test_a_resend_after_a_lost_answer_declared_not_applied_is_deduplicated(
     log: EffectLog, destination: CountingDestination
 ) -> None:
     destination.lose_next_answer()

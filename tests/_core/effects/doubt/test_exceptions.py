@@ -125,7 +125,7 @@ async def catches() -> str:
 
 @pytest.mark.parametrize("inside", [True, False])
 @pytest.mark.parametrize("policy", ["hold", "resend"])
-async def test_proof_that_nothing_was_done_is_tried_again_under_any_policy(
+async def test_a_not_applied_error_is_retried_under_any_policy(
     log: EffectLog, play: Any, policy: str, inside: bool
 ) -> None:
     play(NOT_SENT, NOT_SENT, "done")
@@ -165,7 +165,7 @@ async def test_a_lost_answer_is_resent_with_the_same_id_where_that_is_declared(
     assert (len(ids), len(set(ids))) == (3, 1)
 
 
-async def test_one_that_ends_by_running_out_of_tries_shows_its_doubt(
+async def test_an_effect_out_of_retries_fails_the_run_and_stays_in_doubt(
     log: EffectLog, play: Any, until: Any
 ) -> None:
     play(LOST, LOST, LOST)
@@ -177,7 +177,7 @@ async def test_one_that_ends_by_running_out_of_tries_shows_its_doubt(
     assert len(ids) == 3
 
 
-async def test_proof_about_a_second_request_is_none_about_the_first(
+async def test_an_unsent_resend_leaves_the_first_request_in_doubt(
     log: EffectLog, play: Any, until: Any
 ) -> None:
     play(LOST, NOT_SENT, NOT_SENT)
@@ -194,7 +194,7 @@ async def test_proof_about_a_second_request_is_none_about_the_first(
 
 
 @pytest.mark.parametrize("policy", ["hold", "resend"])
-async def test_a_refusal_for_good_ends_the_run_and_is_raised_again_on_replay(
+async def test_a_final_error_fails_the_run_and_is_raised_again_on_replay(
     log: EffectLog, play: Any, policy: str
 ) -> None:
     play(StolenError(402, "the card is stolen"), "a second effect")
@@ -210,9 +210,7 @@ async def test_a_refusal_for_good_ends_the_run_and_is_raised_again_on_replay(
     assert record.effects[0].final
 
 
-async def test_a_refusal_for_good_is_caught_by_its_own_type_at_first_and_on_replay(
-    log: EffectLog, play: Any
-) -> None:
+async def test_a_final_error_is_caught_by_its_own_type_and_stored_as_final(log: EffectLog, play: Any) -> None:
     play(StolenError(402, "the card is stolen"))
     async with log.worker():
         first = await log.enqueue(catches)
@@ -237,7 +235,7 @@ def pays() -> str:
         return str(error)
 
 
-async def test_a_group_of_errors_is_raised_as_the_clients_own_class_at_first_and_on_replay(
+async def test_a_final_stripe_decline_is_a_card_error_at_first_and_on_replay(
     log: EffectLog,
 ) -> None:
     ids.clear()
@@ -248,7 +246,7 @@ async def test_a_group_of_errors_is_raised_as_the_clients_own_class_at_first_and
     assert [attempt.outcome for attempt in (await run.record()).attempts] == ["error", "succeeded"]
 
 
-async def test_a_refusal_for_good_after_a_lost_answer_keeps_the_doubt_as_evidence(
+async def test_a_final_error_after_a_lost_answer_keeps_the_doubt_as_evidence(
     log: EffectLog, play: Any
 ) -> None:
     play(LOST, DeclinedError(402, "no money"))

@@ -70,7 +70,9 @@ async def in_flight(destination: CountingDestination, count: int) -> None:
 
 
 @pytest.mark.parametrize("task", [by_the_run, by_the_effect], ids=["run", "effect"])
-async def test_it_is_waited_out(log: EffectLog, destination: CountingDestination, task: Any) -> None:
+async def test_an_in_flight_response_is_retried_with_the_same_key_until_success(
+    log: EffectLog, destination: CountingDestination, task: Any
+) -> None:
     async with log.worker():
         run = await log.enqueue(task)
         await in_flight(destination, 3)
@@ -84,7 +86,7 @@ async def test_it_is_waited_out(log: EffectLog, destination: CountingDestination
     assert record.effects[0].requests == len(destination.requests()) >= 5
 
 
-async def test_it_uses_up_no_try_of_the_effect(log: EffectLog) -> None:
+async def test_an_in_flight_response_uses_up_no_retry_of_the_effect(log: EffectLog) -> None:
     answers = [BlockingIOError("in flight"), ConnectionError("no answer")]
 
     def classify(error: BaseException) -> Verdict:
@@ -106,7 +108,7 @@ async def test_it_uses_up_no_try_of_the_effect(log: EffectLog) -> None:
 
 
 @pytest.mark.slow
-async def test_what_takes_too_long_is_given_back_and_goes_on_later(
+async def test_a_run_past_its_in_flight_budget_is_released_and_resumes_later(
     log: EffectLog, destination: CountingDestination, monkeypatch: pytest.MonkeyPatch, until: Any
 ) -> None:
     monkeypatch.setattr(after_error, "IN_FLIGHT_BUDGET", 0.3)
@@ -138,7 +140,7 @@ async def by_one_of_two() -> None:
         group.create_task(beside())
 
 
-async def test_what_is_given_back_has_no_other_request_under_way(
+async def test_an_in_flight_release_lets_concurrent_requests_finish_first(
     log: EffectLog, destination: CountingDestination, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(after_error, "IN_FLIGHT_BUDGET", 0.3)

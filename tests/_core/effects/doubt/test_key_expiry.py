@@ -143,7 +143,9 @@ def just_past(clock: MovableClock) -> None:
         just_past,
     ],
 )
-async def test_past_the_horizon_it_is_held_and_not_sent(path: str, until: Any, later: Later) -> None:
+async def test_a_doubt_past_the_send_horizon_is_held_and_not_resent(
+    path: str, until: Any, later: Later
+) -> None:
     record = await play(path, until, later)
     assert record.state == "held"
     assert len(sent) == record.effects[0].requests == 1
@@ -186,7 +188,7 @@ async def test_a_resend_does_not_lengthen_the_horizon(path: str, until: Any) -> 
     assert record.effects[0].requests == 2
 
 
-async def test_an_unknown_retention_allows_one_hour(path: str, until: Any) -> None:
+async def test_a_doubt_with_unknown_retention_is_held_after_one_hour(path: str, until: Any) -> None:
     deploy(Destination("keeps/unknown", settle=timedelta(0)))
     record = await play(path, until, lambda clock: clock.advance(HOUR))
     assert (record.state, len(sent)) == ("held", 1)
@@ -214,7 +216,9 @@ async def test_a_release_that_declares_no_contract_is_bound_by_the_stored_one(pa
 
 
 @pytest.mark.parametrize("in_doubt", [None, lambda: pytest.fail("another account can't be asked")])
-async def test_another_account_knows_neither_key_nor_operation(path: str, until: Any, in_doubt: Any) -> None:
+async def test_a_changed_account_holds_the_run_without_a_resend_or_look_up(
+    path: str, until: Any, in_doubt: Any
+) -> None:
     deploy(ONE_DAY.replace(account="live/eu"))
 
     def upgrade(_: MovableClock) -> None:

@@ -69,7 +69,9 @@ async def crash(path: str, form: str, point: str) -> dict[Cell, Seen]:
         *(("approved", point) for point in POINTS),
     ],
 )
-async def test_killed_at(tmp_path: Path, form: str, point: str) -> None:
+async def test_a_kill_at_any_point_gives_each_policys_expected_outcome(
+    tmp_path: Path, form: str, point: str
+) -> None:
     found = await crash(str(tmp_path / "runs.db"), form, point)
     assert not unsafe(found)
     assert not wrong(found, lambda cell: expected(point, cell))
@@ -79,7 +81,9 @@ async def test_killed_at(tmp_path: Path, form: str, point: str) -> None:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("point", POINTS)
 @pytest.mark.parametrize("form", FORMS)
-async def test_killed_many_times_at(tmp_path: Path, form: str, point: str) -> None:
+async def test_repeated_kill_rounds_give_each_policys_expected_outcome(
+    tmp_path: Path, form: str, point: str
+) -> None:
     for turn in range(10):
         found = await crash(str(tmp_path / f"{turn}.db"), form, point)
         assert not wrong(found, lambda cell: expected(point, cell)), turn
@@ -89,6 +93,8 @@ async def test_killed_many_times_at(tmp_path: Path, form: str, point: str) -> No
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("point", POINTS)
 @pytest.mark.parametrize("form", FORMS)
-async def test_killed_on_postgresql_at(postgres_database: str, form: str, point: str) -> None:
+async def test_a_kill_on_postgresql_gives_each_policys_expected_outcome(
+    postgres_database: str, form: str, point: str
+) -> None:
     found = await crash(postgres_database, form, point)
     assert not wrong(found, lambda cell: expected(point, cell))

@@ -229,7 +229,9 @@ async def test_evidence_after_a_recorded_result_is_shown_and_changes_nothing(
     assert '"first"' in record.effects[0].evidence
 
 
-async def test_evidence_told_twice_is_kept_once(log: EffectLog, begin: Begin, until: Any) -> None:
+async def test_a_late_result_reported_twice_adds_no_evidence(
+    log: EffectLog, begin: Begin, until: Any
+) -> None:
     run, ghost = await begin("hold")
     scene.may_start.set()
     async with log.worker():

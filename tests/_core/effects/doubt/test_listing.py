@@ -115,7 +115,7 @@ async def test_every_doubt_of_every_run_is_listed_with_its_safe_choices(each_sto
         assert await log.list_doubts(before=timedelta(hours=1)) == []
 
 
-async def test_pages_go_on_where_a_settled_doubt_was(each_store: str) -> None:
+async def test_paging_continues_after_the_cursors_doubt_is_resolved(each_store: str) -> None:
     from effectlog import Applied
 
     async with EffectLog(each_store) as log, log.worker():
@@ -130,7 +130,9 @@ async def test_pages_go_on_where_a_settled_doubt_was(each_store: str) -> None:
             await log.list_doubts(after=first[-1].run_id)
 
 
-async def test_the_command_line_lists_them_with_what_show_prints(tmp_path: Path, each_store: str) -> None:
+async def test_the_doubts_command_prints_the_same_resolve_commands_as_show(
+    tmp_path: Path, each_store: str
+) -> None:
     async with EffectLog(each_store) as log, log.worker():
         for number in range(2):
             await in_state(await log.enqueue(settle, number), "held")

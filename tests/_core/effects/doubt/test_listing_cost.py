@@ -60,7 +60,7 @@ def opened(store: Any) -> None:
 
 
 @pytest.mark.parametrize("many", MANY)
-def test_an_index_of_sqlite_finds_them(tmp_path: Path, many: int) -> None:
+def test_listing_doubts_uses_an_index_on_sqlite(tmp_path: Path, many: int) -> None:
     path = tmp_path / "runs.db"
     opened(SqliteStore(path))
     numbers = (
@@ -89,7 +89,9 @@ def test_an_index_of_sqlite_finds_them(tmp_path: Path, many: int) -> None:
 
 
 @pytest.mark.parametrize("many", MANY)
-def test_an_index_of_postgresql_finds_them(postgres_url: str, postgres_schema: str, many: int) -> None:
+def test_listing_doubts_uses_an_index_on_postgresql(
+    postgres_url: str, postgres_schema: str, many: int
+) -> None:
     opened(PostgresStore(postgres_url, schema=postgres_schema))
     with psycopg.connect(postgres_url, autocommit=True) as connection:
         fill = FILL.format(

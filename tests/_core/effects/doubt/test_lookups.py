@@ -136,7 +136,7 @@ async def test_unknown_past_the_budget_is_held(log: EffectLog, until: Any) -> No
     assert "could not tell" in record.attempts[0].error.message
 
 
-async def test_the_budget_begins_with_the_first_answer_that_knows_nothing(
+async def test_the_look_up_budget_starts_at_the_first_unknown_answer(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Not with the call: what the requests themselves took is no time that the look-up had."""
@@ -157,7 +157,7 @@ async def test_the_budget_begins_with_the_first_answer_that_knows_nothing(
 
 
 @pytest.mark.parametrize("trouble", [OSError("no route"), ValueError("not JSON")])
-async def test_an_exception_is_no_answer(
+async def test_a_look_up_that_keeps_raising_holds_the_run_without_a_resend(
     log: EffectLog, until: Any, trouble: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("effectlog._core.effects.settle_doubt.LONGEST_OUTAGE", 0.6)
@@ -179,7 +179,7 @@ async def test_an_exception_is_overcome_by_a_later_answer(log: EffectLog) -> Non
 
 
 @pytest.mark.slow
-async def test_one_that_never_answers_is_held_after_the_longest_outage(
+async def test_a_look_up_that_hangs_holds_the_run_after_the_longest_outage(
     log: EffectLog, until: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("effectlog._core.effects.settle_doubt.LONGEST_OUTAGE", 0.5)
@@ -190,7 +190,9 @@ async def test_one_that_never_answers_is_held_after_the_longest_outage(
     assert story.asked
 
 
-async def test_another_value_than_the_three_answers_is_unknown_and_said(log: EffectLog, until: Any) -> None:
+async def test_a_look_up_that_returns_an_invalid_answer_warns_and_holds_the_run(
+    log: EffectLog, until: Any
+) -> None:
     async def play() -> None:
         async with log.worker():
             run = await log.enqueue(looks_up, "prompt")
@@ -258,7 +260,7 @@ async def test_a_miss_may_ask_for_a_new_operation(log: EffectLog) -> None:
     assert record.effects[0].operation_id == story.sent[-1]
 
 
-def test_sync_effects_ask_async_look_ups_and_the_other_way_round(path: str) -> None:
+def test_a_sync_effect_can_use_an_async_look_up(path: str) -> None:
     async def ask() -> Any:
         await asyncio.sleep(0)
         return story.ask()
@@ -323,7 +325,7 @@ async def test_a_miss_is_no_answer_while_the_earlier_owner_may_be_alive(
 
 
 @pytest.mark.slow
-async def test_a_paused_owner_that_sends_while_the_run_is_parked_has_as_long_to_show(
+async def test_the_settle_time_restarts_if_a_paused_owner_sends_for_a_parked_run(
     log: EffectLog, path: str, until: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It wakes up between two attempts and sends, and its client gives up: nobody executes it any more."""

@@ -35,7 +35,9 @@ def expected(cell: Cell, *, applied: bool) -> Seen:
 @pytest.mark.slow
 @pytest.mark.parametrize("applied", [True, False], ids=["applied", "not applied"])
 @pytest.mark.parametrize("form", list(TASKS))
-async def test_answer_lost(tmp_path: Path, form: str, applied: bool) -> None:
+async def test_a_lost_answer_gives_each_policys_expected_outcome(
+    tmp_path: Path, form: str, applied: bool
+) -> None:
     with destinations(PROMPT) as found:
         for destination in found.values():
             destination.next_request(Fault(applies=applied, lose=True))
@@ -55,7 +57,7 @@ async def test_answer_lost(tmp_path: Path, form: str, applied: bool) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("form", list(TASKS))
-async def test_an_error_that_tells_nothing_is_no_proof(tmp_path: Path, form: str) -> None:
+async def test_an_http_500_is_handled_as_a_doubt_under_each_policy(tmp_path: Path, form: str) -> None:
     """A 500 whose request did nothing looks like one whose request did: held, looked up, or sent with the
     same id."""
     replaying = {"replay_errors", "new_key"}
@@ -117,7 +119,7 @@ def task(policy: str) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("policy", "requests"), [("resend", 2), ("hold", 1)])
-async def test_it_is_sent_again_with_the_same_key_or_held(
+async def test_an_unrecorded_result_leads_to_a_same_key_resend_or_a_hold(
     path: str,
     destination: CountingDestination,
     until: Any,

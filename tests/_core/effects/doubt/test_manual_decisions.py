@@ -80,7 +80,7 @@ async def test_not_applied_sends_once_more(log: EffectLog) -> None:
     assert sent == ["b", "b"]
 
 
-async def test_of_two_who_decide_at_a_time_one_is_told_who_was_first(log: EffectLog) -> None:
+async def test_the_loser_of_two_concurrent_resolves_gets_the_winners_name(log: EffectLog) -> None:
     async with log.worker():
         run_id = await _held(log, "c")
         answers = [Applied(Charge("one", 1)), Applied(Charge("two", 2))]

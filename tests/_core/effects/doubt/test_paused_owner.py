@@ -65,7 +65,9 @@ async def all_succeeded(runs: dict[Cell, Any]) -> None:
 @pytest.mark.paced
 @pytest.mark.parametrize("point", ["before request", "accepted"])
 @pytest.mark.parametrize("form", FORMS)
-async def test_paused_at(tmp_path: Path, form: str, point: str) -> None:
+async def test_a_paused_owner_that_wakes_gives_each_policys_expected_outcome(
+    tmp_path: Path, form: str, point: str
+) -> None:
     path = str(tmp_path / "runs.db")
     with destinations(PROMPT) as found:
         async with EffectLog(store_at(path), lease=LEASE, check_store=False) as log:
@@ -89,7 +91,9 @@ async def test_paused_at(tmp_path: Path, form: str, point: str) -> None:
 @pytest.mark.slow
 @pytest.mark.paced
 @pytest.mark.parametrize("form", ["sync", "approved"])
-async def test_the_one_open_window_is_closed_by_a_key_and_by_nothing_else(tmp_path: Path, form: str) -> None:
+async def test_only_a_key_deduplicates_a_paused_owners_request_after_not_applied(
+    tmp_path: Path, form: str
+) -> None:
     """Somebody decides that nothing happened while the paused owner has yet to send: without a key both
     send."""
     path = str(tmp_path / "runs.db")

@@ -58,7 +58,9 @@ async def shop(client: str) -> None:
 
 
 @pytest.mark.parametrize("client", [*CLIENTS, "aiohttp", "httpx"])
-async def test_it_is_held_after_its_one_request(log: EffectLog, until: Any, client: str) -> None:
+async def test_a_redirect_to_a_closed_port_holds_the_run_after_one_request(
+    log: EffectLog, until: Any, client: str
+) -> None:
     with (
         peers.refusing() as port,
         peers.answering(303, {}, {"Location": f"http://127.0.0.1:{port}/"}) as (url, received),
@@ -71,7 +73,9 @@ async def test_it_is_held_after_its_one_request(log: EffectLog, until: Any, clie
 
 
 @pytest.mark.parametrize("client", [*CLIENTS, "aiohttp", "httpx"])
-async def test_one_that_never_left_is_tried_again(log: EffectLog, until: Any, client: str) -> None:
+async def test_a_refused_connection_is_retried_and_leaves_no_doubt(
+    log: EffectLog, until: Any, client: str
+) -> None:
     with peers.refusing() as port:
         to["url"] = f"http://127.0.0.1:{port}"
         async with log.worker():

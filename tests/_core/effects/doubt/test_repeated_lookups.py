@@ -75,7 +75,7 @@ async def test_held_doubts_are_looked_up_anew(each_store: str, tmp_path: Path, u
     assert sorted(sent) == [0, 1, 2]
 
 
-async def test_one_that_waits_for_its_next_question_is_asked_now(
+async def test_the_ask_command_looks_up_a_parked_doubt_at_once(
     log: EffectLog, tmp_path: Path, until: Any
 ) -> None:
     @effect(key="pay", name="ask.patient", in_doubt=lambda: find(0), lookup_budget=9000, retry=Retry(delay=0))
@@ -100,7 +100,7 @@ async def test_one_that_waits_for_its_next_question_is_asked_now(
         assert await run.result(20) == "found"
 
 
-async def test_what_can_not_be_asked_is_refused_before_anything_happens(
+async def test_the_ask_command_refuses_an_unknown_effect_or_one_without_a_look_up(
     log: EffectLog, tmp_path: Path
 ) -> None:
     shell = terminal(str(tmp_path / "runs.db"), tmp_path)

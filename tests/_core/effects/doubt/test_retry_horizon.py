@@ -41,7 +41,7 @@ def test_a_retry_without_end_is_summed_up_at_once() -> None:
     assert Retry(max_attempts=10**12, delay=1.0).longest_wait() > 10**14
 
 
-def test_an_effects_own_retries_are_told_at_decoration() -> None:
+def test_effect_retries_that_outlast_the_send_horizon_warn_at_decoration() -> None:
     with pytest.warns(EffectLogWarning, match=r"effect outlasts may retry .* aws/sqs-fifo .* will be held"):
         effect(key="send", name="outlasts", destination=FIVE_MINUTES, retry=LONG)(lambda: None)
 
@@ -58,7 +58,7 @@ def test_an_effects_own_retries_are_told_at_decoration() -> None:
         {"retry": LONG},
     ],
 )
-def test_what_can_not_outlast_is_not_told(options: dict[str, Any]) -> None:
+def test_retries_that_cannot_resend_past_the_horizon_do_not_warn(options: dict[str, Any]) -> None:
     with no_warning():
         effect(key="send", name="keeps", **options)(lambda: None)
 
@@ -85,7 +85,7 @@ def not_outlasting() -> None:
     send("one")
 
 
-async def test_a_tasks_retries_are_told_once_for_each_effect_that_they_outlast(log: EffectLog) -> None:
+async def test_task_retries_that_outlast_the_send_horizon_warn_once_per_effect(log: EffectLog) -> None:
     with warnings.catch_warnings(record=True) as told:
         warnings.simplefilter("always")
         async with log.worker():

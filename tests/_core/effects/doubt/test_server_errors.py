@@ -99,7 +99,7 @@ def counts(bank: CountingDestination) -> tuple[int, int]:
 
 @pytest.mark.parametrize("status", [500, 502, 503, 504])
 @pytest.mark.parametrize("how", ["run", "effect"])
-async def test_it_is_held_and_not_sent_again(
+async def test_a_5xx_holds_the_run_if_the_destination_then_forgets_the_key(
     each_store: str, bank: CountingDestination, until: Any, how: str, status: int
 ) -> None:
     bank.next_request(Fault(status=status))
@@ -116,7 +116,7 @@ async def test_it_is_held_and_not_sent_again(
         assert await run.result(timeout=20) == "effect-2"
 
 
-async def test_a_5xx_that_the_code_overlooked_is_one(
+async def test_a_5xx_holds_the_run_even_if_the_effect_ignores_the_status(
     log: EffectLog, bank: CountingDestination, until: Any
 ) -> None:
     """It reads the answer without a look at the status, and fails over what is not in it."""
@@ -135,7 +135,7 @@ def buys_by_release() -> str:
     return str(release[-1]())
 
 
-async def test_a_release_without_the_look_up_does_not_send_it_again(
+async def test_a_deploy_that_drops_the_look_up_does_not_resend_after_a_5xx(
     path: str, bank: CountingDestination, until: Any
 ) -> None:
     bank.next_request(Fault(status=500))
@@ -155,7 +155,7 @@ async def test_a_release_without_the_look_up_does_not_send_it_again(
     assert (record.state, counts(bank)) == ("held", (1, 1))
 
 
-async def test_a_look_up_answers_it(log: EffectLog, bank: CountingDestination) -> None:
+async def test_a_look_up_resolves_the_doubt_after_a_5xx(log: EffectLog, bank: CountingDestination) -> None:
     bank.next_request(Fault(status=500))
     async with log.worker():
         run = await log.enqueue(buys, "look-up")
@@ -164,7 +164,9 @@ async def test_a_look_up_answers_it(log: EffectLog, bank: CountingDestination) -
 
 
 @pytest.mark.parametrize("fault", [Fault(lose=True), Fault(status=409, applies=False)])
-async def test_what_is_no_5xx_is_sent_again(log: EffectLog, bank: CountingDestination, fault: Fault) -> None:
+async def test_a_request_is_resent_after_a_lost_answer_or_a_409(
+    log: EffectLog, bank: CountingDestination, fault: Fault
+) -> None:
     bank.next_request(fault)
 
     @effect(key="pay", destination=CHECKOUT_COM.replace(settle=0, in_flight_wait=0))
@@ -182,7 +184,7 @@ async def test_what_is_no_5xx_is_sent_again(log: EffectLog, bank: CountingDestin
 
 @pytest.mark.history
 @pytest.mark.slow
-async def test_a_worker_of_an_earlier_build_does_not_send_it_again(
+async def test_a_worker_of_an_earlier_build_does_not_resend_after_a_5xx(
     path: str, bank: CountingDestination, tmp_path: Path
 ) -> None:
     """It takes over from one of today that was killed after it had recorded the answer."""

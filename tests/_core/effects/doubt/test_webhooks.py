@@ -86,7 +86,9 @@ async def test_the_operation_id_alone_names_a_doubt(each_store: str, until: Unti
         assert await another.result(20) == "ch_2"
 
 
-async def test_an_answer_that_is_early_or_late_is_told_so(log: EffectLog, until: Until) -> None:
+async def test_an_early_or_late_resolve_raises_not_in_doubt_with_the_reason(
+    log: EffectLog, until: Until
+) -> None:
     async with log.worker() as worker:
         run = await log.enqueue(buy, "answers late")
         await eventually(lambda: sent)
@@ -105,7 +107,7 @@ async def test_an_answer_that_is_early_or_late_is_told_so(log: EffectLog, until:
         assert late.value.reason == "settled"
 
 
-async def test_a_half_named_effect_is_refused(log: EffectLog) -> None:
+async def test_resolve_refuses_incomplete_or_conflicting_arguments(log: EffectLog) -> None:
     for named in ({}, {"run_id": "r"}, {"run_id": "r", "effect_key": "k", "operation_id": "o"}):
         with pytest.raises(ConfigurationError, match="operation_id= alone"):
             await log.resolve(**named, answer=NotApplied(), by="ann")  # type: ignore[arg-type]
@@ -113,7 +115,7 @@ async def test_a_half_named_effect_is_refused(log: EffectLog) -> None:
         await log.resolve("r", "k", by="ann")
 
 
-async def test_a_decision_in_a_transaction_lives_and_dies_with_it(each_store: str, until: Until) -> None:
+async def test_a_resolve_in_a_transaction_takes_effect_only_on_commit(each_store: str, until: Until) -> None:
     async with EffectLog(each_store) as log, log.worker():
         run = await held(log, until)
         async with transaction(each_store, commit=False) as connection:
@@ -125,7 +127,7 @@ async def test_a_decision_in_a_transaction_lives_and_dies_with_it(each_store: st
         assert await run.result(20) == "ch_2"
 
 
-async def test_a_decision_in_a_transaction_wakes_who_waits_for_the_next_question(
+async def test_a_resolve_in_a_transaction_wakes_a_run_parked_between_look_ups(
     each_store: str, until: Until
 ) -> None:
     async with EffectLog(each_store) as log, log.worker():
@@ -137,7 +139,7 @@ async def test_a_decision_in_a_transaction_wakes_who_waits_for_the_next_question
     assert len(sent) == 1
 
 
-async def test_a_transaction_never_keeps_the_row_of_an_executed_run(each_store: str) -> None:
+async def test_a_resolve_in_a_transaction_refuses_a_running_run_and_locks_no_row(each_store: str) -> None:
     """Or its heartbeats would stop for as long as the caller takes to commit."""
     async with EffectLog(each_store) as log, log.worker() as worker:
         run = await log.enqueue(linger)

@@ -89,7 +89,7 @@ async def other() -> str:
 
 
 @pytest.mark.slow
-async def test_it_gives_its_place_away_and_the_budget_goes_on(each_store: str, until: Until) -> None:
+async def test_a_run_frees_its_worker_slot_between_look_ups(each_store: str, until: Until) -> None:
     """With a place for one run, another is executed between two questions."""
     answers[:] = [Unknown(retry_after=0.3)] * 3 + [Applied("found")]
     async with EffectLog(each_store, check_store=False) as log, log.worker(concurrency=1):
@@ -139,7 +139,9 @@ async def test_a_provider_that_is_down_uses_no_budget_up(
 
 
 @pytest.mark.parametrize("by", ["a person", "a late answer"])
-async def test_an_answer_from_elsewhere_wakes_it(each_store: str, until: Until, by: str) -> None:
+async def test_a_resolve_or_a_late_result_wakes_a_run_parked_in_doubt(
+    each_store: str, until: Until, by: str
+) -> None:
     answers[:] = [Unknown(retry_after=3600)]
     async with EffectLog(each_store, check_store=False) as log:
         run = await log.enqueue(pay_again)
@@ -155,7 +157,7 @@ async def test_an_answer_from_elsewhere_wakes_it(each_store: str, until: Until, 
     assert len(asked) == 1
 
 
-async def test_an_answer_while_it_is_being_parked_is_not_slept_over(
+async def test_a_doubt_resolved_while_the_run_is_being_parked_resumes_the_run(
     path: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Decided between the last look and the commit that parks it: it goes on at once."""
@@ -188,7 +190,7 @@ async def test_the_settle_time_does_not_begin_anew_with_each_attempt(log: Effect
     assert len(sent) == 2
 
 
-async def test_another_request_in_flight_is_waited_for_without_a_place(log: EffectLog, until: Until) -> None:
+async def test_an_in_flight_response_parks_the_run_until_the_resend(log: EffectLog, until: Until) -> None:
     def says(error: BaseException) -> Verdict:
         return Verdict.IN_FLIGHT if isinstance(error, BusyError) else Verdict.UNKNOWN
 

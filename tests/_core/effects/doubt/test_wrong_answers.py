@@ -122,7 +122,9 @@ async def test_a_worker_opens_the_doubt_again_and_takes_the_right_answer(
 
 
 @pytest.mark.parametrize("blocking", [False, True], ids=["log.run", "log.sync.run"])
-async def test_a_script_ends_and_says_what_it_needs(log: EffectLog, blocking: bool) -> None:
+async def test_log_run_raises_run_held_with_advice_after_a_wrongly_typed_answer(
+    log: EffectLog, blocking: bool
+) -> None:
     keyed = pays.with_options(idempotency_key="a")
 
     async def script() -> str:
@@ -141,7 +143,7 @@ async def test_a_script_ends_and_says_what_it_needs(log: EffectLog, blocking: bo
     assert sent == ["charge", "after"]
 
 
-async def test_the_cell_of_an_export_is_the_number_that_it_stands_for(log: EffectLog) -> None:
+async def test_a_numeric_string_answer_is_converted_to_the_declared_int(log: EffectLog) -> None:
     async with log.worker():
         run = await log.enqueue(counts)
         await _held(run)
@@ -188,7 +190,7 @@ async def test_an_answer_that_the_run_has_acted_on_stays(log: EffectLog) -> None
     assert (await run.record()).effects[0].result == 4711
 
 
-async def test_another_word_than_applied_may_follow(log: EffectLog) -> None:
+async def test_a_reopened_doubt_can_be_resolved_as_not_applied(log: EffectLog) -> None:
     async with log.worker():
         run = await log.enqueue(pays)
         await _held(run)
@@ -210,7 +212,7 @@ async def test_a_cancelled_run_that_is_tried_again_still_sends_nothing(log: Effe
     assert sent == ["charge"]
 
 
-async def test_calls_beside_it_that_were_answered_later_do_not_keep_it_closed(log: EffectLog) -> None:
+async def test_a_wrong_answer_reopens_the_doubt_despite_a_completed_sibling(log: EffectLog) -> None:
     """They are begun after it in each attempt, and have nothing to do with its answer."""
 
     @durable_task(retry=Retry(max_attempts=1))
@@ -228,7 +230,7 @@ async def test_calls_beside_it_that_were_answered_later_do_not_keep_it_closed(lo
         assert "effect 'charge': ops answered with what " in await _held(run)
 
 
-async def test_a_run_that_goes_on_meanwhile_takes_the_right_answer_in_place(log: EffectLog) -> None:
+async def test_a_running_attempt_accepts_the_corrected_answer_without_a_restart(log: EffectLog) -> None:
     begun, over = asyncio.Event(), asyncio.Event()
 
     @effect(key="long")
@@ -258,7 +260,7 @@ async def test_a_run_that_goes_on_meanwhile_takes_the_right_answer_in_place(log:
     assert (sent.count("charge"), len((await run.record()).attempts)) == (1, 2)
 
 
-async def test_a_time_limit_around_it_leads_to_no_other_payment(
+async def test_a_timeout_around_a_wrongly_resolved_effect_sends_no_fallback(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(outcome, "GIVE_BACK_DELAY", 0.0)
@@ -282,7 +284,7 @@ async def test_a_time_limit_around_it_leads_to_no_other_payment(
     assert sent == ["charge"]
 
 
-async def test_a_fail_over_keeps_its_way_if_the_answer_is_corrected_beside_a_sibling(log: EffectLog) -> None:
+async def test_a_fail_over_keeps_its_branch_if_an_answer_is_corrected_mid_attempt(log: EffectLog) -> None:
     errors = [ConnectionRefusedError(), TimeoutError()]
 
     @effect(key="a", not_applied=ConnectionRefusedError, in_doubt="hold")

@@ -66,7 +66,7 @@ async def test_a_transaction_block_is_a_savepoint(postgres: str) -> None:
     assert await orders(postgres) == ["a", "kept"]
 
 
-async def test_the_next_effect_gets_the_session_but_nothing_of_the_last_effects_object(postgres: str) -> None:
+async def test_the_next_effect_reuses_the_session_with_a_fresh_connection_object(postgres: str) -> None:
     kept: list[Any] = []
     rows: list[Any] = []
 

@@ -64,7 +64,7 @@ def breaks(_: Any) -> None:
     raise BrokenError("after the write")
 
 
-async def test_the_writes_and_the_record_are_there(effect_url: str) -> None:
+async def test_the_writes_and_the_effects_record_are_committed_once(effect_url: str) -> None:
     async with EffectLog(effect_url) as log:
         task = task_for(effect_url).with_options(idempotency_key="k")
         assert [await log.run(task, "a"), await log.run(task, "a")] == ["A", "A"]
@@ -163,7 +163,7 @@ async def test_a_cancellation_during_the_commit_waits_for_its_answer(
 
 
 @pytest.mark.parametrize("landed", [True, False])
-async def test_a_commit_whose_answer_is_lost_is_found_out(
+async def test_a_commit_whose_answer_is_lost_is_repeated_only_if_it_failed(
     effect_url: str, landed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kind: Any = PostgresTransaction if is_postgres(effect_url) else SqliteTransaction
@@ -275,14 +275,14 @@ def makes_a_run_beside() -> None:
     beside()
 
 
-async def test_a_run_beside_the_transaction_is_refused(sqlite_path: str) -> None:
+async def test_an_enqueue_that_bypasses_the_effects_transaction_is_refused(sqlite_path: str) -> None:
     async with EffectLog(sqlite_path) as log:
         LOGS.append(log)
         with pytest.raises(RunFailed, match=r"log.within\(current_transaction\(\)\)"):
             await log.run(makes_a_run_beside)
 
 
-async def test_what_does_not_fit_is_refused_before_anything_is_recorded(sqlite_path: str) -> None:
+async def test_sqlite_refuses_a_transactional_effect_if_async_or_in_memory(sqlite_path: str) -> None:
     async with EffectLog(sqlite_path) as log:
         with pytest.raises(RunFailed, match="to sync"):
             await log.run(aorder, "a")
@@ -293,7 +293,7 @@ async def test_what_does_not_fit_is_refused_before_anything_is_recorded(sqlite_p
             await log.run(order, "a")
 
 
-def test_declarations_that_contradict_it_are_refused() -> None:
+def test_options_that_contradict_transactional_are_refused() -> None:
     for options in ({"in_doubt": "hold"}, {"destination": "stripe/v1"}, {"not_applied": ValueError}):
         with pytest.raises(ConfigurationError, match="excludes"):
             effect("k", transactional=True, **options)(lambda: None)  # type: ignore[arg-type]

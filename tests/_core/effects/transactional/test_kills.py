@@ -16,7 +16,7 @@ KILLED = (-signal.SIGKILL, None)
 
 
 @pytest.mark.parametrize("point", ["before begin", "in function", "before commit", "after commit"])
-async def test_an_effect_is_both_or_neither(effect_url: str, point: str) -> None:
+async def test_a_kill_leaves_both_the_writes_and_the_record_or_neither(effect_url: str, point: str) -> None:
     assert outcome(killed_process.main, "effect", effect_url, point) == KILLED
     landed = point == "after commit"
     async with EffectLog(effect_url, check_store=False) as log:

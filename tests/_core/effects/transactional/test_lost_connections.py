@@ -113,7 +113,7 @@ async def test_a_restart_between_two_statements_uses_no_try(
     await _lose_between_two_statements(server.url, plainly, _restart(server))
 
 
-async def test_an_error_of_the_function_is_its_own_though_the_connection_is_fine(
+async def test_an_unrelated_connection_error_counts_as_the_tasks_error(
     postgres: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def unreachable(_: asyncpg.Connection) -> None:

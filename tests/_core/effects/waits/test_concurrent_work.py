@@ -125,7 +125,7 @@ async def works(way: str) -> list[str]:
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_what_sends_effects_is_waited_for(tmp_path: Path, way: str) -> None:
+async def test_a_run_is_not_parked_while_concurrent_work_sends_effects(tmp_path: Path, way: str) -> None:
     async with EffectLog(tmp_path / "runs.db") as log:
         assert await log.run(works, way) == [f"strand {number}" for number in range(WORK)]
         (run,) = await log.list_runs()
@@ -140,7 +140,7 @@ async def makes_a_client() -> str:
     return "woke"
 
 
-async def test_a_clients_keeper_does_not_hold_a_run_for_ever_and_is_named(
+async def test_an_idle_background_task_is_logged_and_does_not_prevent_parking(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
@@ -163,7 +163,7 @@ async def test_a_clients_keeper_does_not_hold_a_run_for_ever_and_is_named(
 
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="tasks begin eagerly since Python 3.12")
-async def test_a_loop_that_begins_tasks_at_once_parks_as_well(tmp_path: Path) -> None:
+async def test_a_run_is_parked_on_a_loop_with_the_eager_task_factory(tmp_path: Path) -> None:
     asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)  # type: ignore[attr-defined]
     async with EffectLog(tmp_path / "runs.db") as log, log.worker():
         run = await log.enqueue(naps)
@@ -186,7 +186,7 @@ async def goes_on() -> str:
     return "woke"
 
 
-async def test_a_body_that_does_not_leave_is_named(
+async def test_a_body_that_keeps_running_while_being_parked_is_logged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(execute_attempt, "LINGERS_AFTER", 0.1)

@@ -58,7 +58,7 @@ async def parked(log: EffectLog, count: int) -> None:
 
 
 @pytest.mark.slow
-async def test_two_thousand_that_wait_hold_nothing_of_a_worker(log: EffectLog) -> None:
+async def test_two_thousand_parked_runs_leak_no_attempts_or_asyncio_tasks(log: EffectLog) -> None:
     async with log.worker(concurrency=50) as worker:
         runs = await log.enqueue_many(waits, [(number,) for number in range(2000)])
         await parked(log, len(runs))
@@ -74,7 +74,7 @@ async def test_two_thousand_that_wait_hold_nothing_of_a_worker(log: EffectLog) -
 
 @pytest.mark.slow
 @pytest.mark.timed
-async def test_a_worker_does_not_wait_for_those_that_wait(log: EffectLog) -> None:
+async def test_a_drain_does_not_wait_for_parked_runs(log: EffectLog) -> None:
     worker = log.worker(concurrency=50)
     async with worker:
         await log.enqueue_many(waits, [(number,) for number in range(1000)])
@@ -122,7 +122,7 @@ def answer(store: str, run_id: str) -> None:
 
 
 @pytest.mark.usefixtures("no_polls")
-async def test_an_answer_of_another_process_wakes_without_a_poll(log: EffectLog, store: str) -> None:
+async def test_a_signal_from_another_process_wakes_the_run_without_a_poll(log: EffectLog, store: str) -> None:
     async with log.worker():
         run: Run[int] = await log.enqueue(waits, 0)
         await parked(log, 1)
@@ -164,7 +164,9 @@ async def claim_cost(store: Store, run_id: str) -> float:
 @pytest.mark.long
 @pytest.mark.timed
 @pytest.mark.timeout(900)
-async def test_a_hundred_thousand_that_wait_hardly_slow_a_claim(store: str, tmp_path: Path) -> None:
+async def test_a_hundred_thousand_parked_runs_at_most_double_a_claims_time(
+    store: str, tmp_path: Path
+) -> None:
     """The two stores take turns, because a machine's speed drifts while one of them is filled."""
     full = resolve_store(store)
     on_server = store.startswith("postgres")

@@ -104,7 +104,7 @@ async def order() -> int:
     return await (await current_log().enqueue(invoice.with_options(idempotency_key="i"))).result()
 
 
-async def test_a_store_that_knew_no_waits_for_runs_keeps_its_marks_and_learns_them(
+async def test_a_migrated_store_keeps_its_marks_and_supports_waits_for_child_runs(
     store: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made = PostgresStore(store) if "://" in store else SqliteStore(store)

@@ -108,7 +108,7 @@ async def test_an_answer_wakes_the_run_that_waits_for_it(log: EffectLog) -> None
     assert (mark.kind, mark.by, mark.evidence) == (MarkKind.SIGNAL, "webhook", "evt_1")
 
 
-async def test_an_answer_that_came_before_the_run_began_is_there(log: EffectLog) -> None:
+async def test_a_signal_sent_before_the_run_starts_is_received(log: EffectLog) -> None:
     run = await log.enqueue(follows, "A")
     await send(run, {"carrier": "UPS"})  # As a webhook without our classes sends it.
     async with log.worker():
@@ -124,7 +124,7 @@ async def test_a_sync_task_waits_without_its_thread(log: EffectLog) -> None:
         assert await run.result(10) == 7
 
 
-async def test_the_first_answer_stands_and_another_is_told(log: EffectLog) -> None:
+async def test_the_first_signal_value_is_kept_and_a_different_one_conflicts(log: EffectLog) -> None:
     run = await log.enqueue(follows, "A")
     await send(run)
     await send(run, {"days": 1, "carrier": "UPS"})  # The same, in other words.
@@ -247,7 +247,7 @@ def transaction(store: str) -> AbstractAsyncContextManager[Any]:
 
 
 @pytest.mark.slow
-async def test_a_sender_that_has_not_committed_yet_is_neither_missed_nor_in_the_way(
+async def test_an_uncommitted_signal_is_not_missed_and_blocks_no_lease_renewal(
     postgres_database: str,
 ) -> None:
     """The run is parked while somebody's transaction that sends to it is open: that is what could be
@@ -273,7 +273,7 @@ async def test_a_sender_that_has_not_committed_yet_is_neither_missed_nor_in_the_
         assert await run.result(10) == "UPS"
 
 
-async def test_a_wait_beside_the_body_sees_an_answer_in_its_place(log: EffectLog) -> None:
+async def test_a_wait_inside_gather_receives_its_signal_without_parking(log: EffectLog) -> None:
     @durable_task(name="waits beside")
     async def waits_beside(order: str) -> str:
         found, _ = await asyncio.gather(delivered.within("soon", 20.0, order), asyncio.sleep(0.01))
@@ -293,7 +293,7 @@ async def charges_then_follows(order: str) -> str:
     return (await delivered(order)).carrier
 
 
-async def test_a_value_that_does_not_fit_fails_the_run_once_and_makes_room_for_the_right_one(
+async def test_a_signal_of_the_wrong_type_fails_the_run_and_can_be_replaced(
     log: EffectLog,
 ) -> None:
     async with log.worker():
@@ -336,9 +336,7 @@ async def does_something(order: str, what: str) -> str:
 
 
 @pytest.mark.parametrize("what", ["took it", "acted on it"])
-async def test_a_value_that_has_decided_something_stays_though_it_does_not_fit_now(
-    log: EffectLog, what: str
-) -> None:
+async def test_a_signal_that_the_run_has_acted_on_cannot_be_replaced(log: EffectLog, what: str) -> None:
     async with log.worker():
         run = await log.enqueue(does_something, "A", what)
         await send(run, {"by": "UPS"})
@@ -350,7 +348,7 @@ async def test_a_value_that_has_decided_something_stays_though_it_does_not_fit_n
             await run.retry()
 
 
-async def test_a_run_that_could_not_take_a_value_is_not_retried_with_it_while_another_is_on_its_way(
+async def test_a_retry_waits_for_an_uncommitted_replacement_signal(
     postgres_database: str,
 ) -> None:
     async with EffectLog(postgres_database) as log, log.worker():
@@ -367,7 +365,7 @@ async def test_a_run_that_could_not_take_a_value_is_not_retried_with_it_while_an
         assert await run.result(10) == "UPS"
 
 
-async def test_what_can_not_be_sent_or_declared_is_refused_early(log: EffectLog) -> None:
+async def test_invalid_signal_sends_and_declarations_are_refused_early(log: EffectLog) -> None:
     run = await log.enqueue(follows, "A")
     with pytest.raises(ConfigurationError, match="by="):
         await run.send("delivery:A", 1, by=" ")

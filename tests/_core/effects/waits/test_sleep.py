@@ -145,7 +145,7 @@ async def test_a_year_passes_at_once_on_a_clock_that_is_moved(
         assert time.monotonic() - began < 0.9  # It is told, and does not wait for its look once a second.
 
 
-async def test_an_end_that_is_recorded_stands_whatever_newer_code_declares(
+async def test_a_sleep_keeps_its_recorded_end_when_the_duration_changes(
     tmp_path: Path, movable_clock: MovableClock
 ) -> None:
     declared = [3600.0]
@@ -168,7 +168,7 @@ async def test_an_end_that_is_recorded_stands_whatever_newer_code_declares(
         assert (await run.record()).marks == before
 
 
-async def test_a_renamed_key_is_a_new_wait_and_that_is_told(
+async def test_a_renamed_sleep_key_starts_a_new_sleep_and_warns(
     tmp_path: Path, movable_clock: MovableClock
 ) -> None:
     key = ["old"]
@@ -222,7 +222,7 @@ async def fails_twice_around_a_nap() -> str:
     return "done"
 
 
-async def test_errors_before_a_wait_are_forgotten_once_the_run_got_on(log: EffectLog) -> None:
+async def test_errors_before_a_sleep_do_not_count_towards_max_attempts_after_it(log: EffectLog) -> None:
     async with log.worker():
         run = await log.enqueue(fails_twice_around_a_nap)
         assert await run.result(20) == "done"  # A third error in a row of two would have ended it.
@@ -238,7 +238,7 @@ async def test_a_waiting_run_is_cancelled_at_once_and_its_body_is_not_executed_f
         assert seen == executed
 
 
-async def test_the_run_that_is_executed_here_waits_here(log: EffectLog) -> None:
+async def test_log_run_waits_for_a_sleep_and_returns_the_result(log: EffectLog) -> None:
     begun = time.monotonic()
     assert await log.run(naps, LONG) == "after"
     assert LONG <= time.monotonic() - begun < LONG + 5
@@ -308,7 +308,7 @@ async def refuses(what: str) -> None:
         ("eleven years", "more than ten years"),
     ],
 )
-async def test_what_can_not_be_right_is_refused_with_advice(tmp_path: Path, what: str, says: str) -> None:
+async def test_an_invalid_sleep_is_refused_with_advice(tmp_path: Path, what: str, says: str) -> None:
     async with EffectLog(tmp_path / "runs.db") as log:
         with pytest.raises((RunFailed, ConfigurationError), match=says):
             await log.run(refuses, what)
@@ -324,7 +324,7 @@ async def test_a_sleep_that_nobody_awaits_fails_its_attempt(tmp_path: Path) -> N
             await log.run(forgets)
 
 
-async def test_a_task_without_async_is_told_to_await(tmp_path: Path) -> None:
+async def test_a_sync_task_that_calls_sleep_is_advised_to_use_blocking_sleep(tmp_path: Path) -> None:
     @durable_task(name="blocks", retry=Retry(max_attempts=1))
     def blocks() -> None:
         sleep("x", 3)
@@ -334,7 +334,7 @@ async def test_a_task_without_async_is_told_to_await(tmp_path: Path) -> None:
             await log.run(blocks)
 
 
-async def test_outside_of_any_attempt_a_sleep_is_a_sleep() -> None:
+async def test_sleep_outside_an_attempt_waits_for_its_duration() -> None:
     begun = time.monotonic()
     await sleep("here", 0.05)
     await sleep_until("now", datetime.now(UTC))
@@ -358,7 +358,7 @@ async def works_beside() -> list[str]:
     return list(seen)
 
 
-async def test_a_strand_that_sends_effects_is_not_cut_off_by_a_wait_beside_it(log: EffectLog) -> None:
+async def test_a_sleep_does_not_interrupt_an_asyncio_task_that_sends_effects(log: EffectLog) -> None:
     async with log.worker():
         run = await log.enqueue(works_beside)
         assert await run.result(20) == [f"strand {number}" for number in range(4)]
@@ -408,7 +408,7 @@ async def keeps_a_pool() -> str:
     return "woke"
 
 
-async def test_a_task_that_was_begun_inside_an_effect_is_no_strand(log: EffectLog) -> None:
+async def test_an_asyncio_task_started_inside_an_effect_does_not_prevent_parking(log: EffectLog) -> None:
     async with log.worker():
         run = await log.enqueue(keeps_a_pool)
         await in_state(run, RunState.WAITING)
@@ -435,7 +435,7 @@ async def sleeps_over_a_doubt(days: float) -> None:
     await sleep("long", timedelta(days=days))
 
 
-async def test_a_doubt_that_no_resend_can_settle_after_the_wait_is_told_before_it(
+async def test_a_sleep_past_a_doubts_send_horizon_warns_before_parking(
     tmp_path: Path, movable_clock: MovableClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with EffectLog(SqliteStore(tmp_path / "runs.db", clock=movable_clock)) as log, log.worker():

@@ -274,9 +274,7 @@ async def impatient(invoice: str) -> str:
         return await send_voucher(invoice)
 
 
-async def test_a_time_limit_takes_another_way_while_a_person_is_being_asked(
-    log: EffectLog, asked: Asked
-) -> None:
+async def test_a_timeout_around_an_open_question_runs_no_fallback(log: EffectLog, asked: Asked) -> None:
     run = await log.enqueue(impatient, "A")
     async with log.worker(tasks=[impatient]):
         (question,) = await asked(run)
@@ -297,7 +295,9 @@ async def with_a_bug_beside_it(invoice: str) -> None:
         group.create_task(breaks())
 
 
-async def test_an_error_beside_an_approved_payment_is_tried_for_ever(log: EffectLog, asked: Asked) -> None:
+async def test_an_error_beside_an_approved_payment_fails_the_run_after_two_tries(
+    log: EffectLog, asked: Asked
+) -> None:
     run = await log.enqueue(with_a_bug_beside_it, "A")
     async with log.worker(tasks=[with_a_bug_beside_it]):
         (question,) = await asked(run)

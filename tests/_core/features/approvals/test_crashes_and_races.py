@@ -238,7 +238,7 @@ async def _set(event: asyncio.Event) -> None:
     await event.wait()
 
 
-async def test_a_late_outcome_settles_its_effect_and_answers_no_question(
+async def test_a_late_outcome_of_an_unapproved_effect_is_refused(
     log: EffectLog, asked: Asked, bank: CountingDestination
 ) -> None:
     run = await log.enqueue(settle, bank.url, "A", 1999)

@@ -111,7 +111,7 @@ async def ask_twice(who: str) -> str:
     return await settled(who)
 
 
-async def test_a_doubt_that_waits_for_the_pause_is_said_to_be_sent_once(
+async def test_a_resend_that_waits_for_a_pause_is_logged_once(
     log: EffectLog, caplog: pytest.LogCaptureFixture
 ) -> None:
     answers["first"] = [TooManyRequestsError(500, "0")]

@@ -106,7 +106,7 @@ async def test_a_held_run_skips_ticks_and_they_are_told(days: Days, caplog: pyte
     assert f"run {schedule.last_run} of an earlier one is not over" in caplog.text
 
 
-async def test_one_skipped_run_of_the_newest_tick_makes_up_for_all(days: Days) -> None:
+async def test_overlap_skip_runs_only_the_newest_missed_tick(days: Days) -> None:
     report = hourly("all", "skip")
     days.set(at(0.5))
     await days.work(report)

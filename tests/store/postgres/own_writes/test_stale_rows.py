@@ -133,7 +133,7 @@ async def test_what_a_person_was_asked_about_starts_by_what_is_stored(
     assert True not in stored
 
 
-def test_a_column_that_others_may_change_is_not_asked_for() -> None:
+def test_the_commit_of_a_runs_end_checks_each_column_that_others_may_change() -> None:
     """The whole row is written at the end of a run, as this process knows it."""
     asked_for = statements("postgres")["commit_ends"].partition("saved AS")[0]
     asked_for = asked_for.replace("\n", " ")

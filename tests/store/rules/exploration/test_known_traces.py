@@ -33,7 +33,7 @@ def follow(scope: Scope, story: list[str]) -> tuple[Game, World]:
     return game, world
 
 
-def test_a_miss_counts_while_a_late_request_of_a_paused_owner_is_on_its_way() -> None:
+def test_a_miss_does_not_count_while_a_paused_owners_request_may_arrive() -> None:
     # The paused owner wakes, sends, and its client gives up at once: "unknown" is recorded, and so nobody
     # seems to execute it any more. But it was sent only just now, and may still arrive.
     story = [
@@ -56,7 +56,7 @@ def test_a_miss_counts_while_a_late_request_of_a_paused_owner_is_on_its_way() ->
     assert waiting.waits_for == "sleep", "the miss was taken for a proof"
 
 
-def test_a_miss_counts_though_a_paused_owner_has_sent_while_the_run_was_parked() -> None:
+def test_a_miss_does_not_count_if_a_paused_owner_sent_for_a_parked_run() -> None:
     # As above, but the wait for what was sent is one between two attempts: what the first of them recorded,
     # that all had been sent by then, is no longer true.
     story = [
@@ -82,7 +82,7 @@ def test_a_miss_counts_though_a_paused_owner_has_sent_while_the_run_was_parked()
     assert isinstance(waiting.stop, Parked), "the miss was taken for a proof"
 
 
-def test_the_value_of_one_late_outcome_is_lost_to_the_next() -> None:
+def test_an_earlier_late_result_is_kept_as_evidence_when_another_arrives() -> None:
     story = [
         *CLAIMED,
         "attempt 1 gets the answer",
@@ -101,7 +101,7 @@ def test_the_value_of_one_late_outcome_is_lost_to_the_next() -> None:
     assert effect.evidence == 'late outcome of attempt 1: "v0"'
 
 
-def test_a_lost_answer_to_a_started_record_is_a_doubt() -> None:
+def test_a_lost_answer_to_a_started_record_causes_no_doubt() -> None:
     # The record landed, its answer was lost, and it was sent again: nothing was called, so there is nothing
     # to hold.
     again = "started of attempt 1 lands, its answer is lost, and it is sent again"
@@ -121,7 +121,7 @@ def test_a_lost_answer_to_a_started_record_is_a_doubt() -> None:
         assert effect.requests == effect.open_requests == 1
 
 
-def test_a_body_pays_in_another_way_while_a_person_is_being_asked() -> None:
+def test_a_cancellation_while_a_question_is_being_stored_holds_the_run() -> None:
     # A time limit of the body is over while the question is on its way to the store, where an earlier attempt
     # has asked it already: an "except TimeoutError" would pay, and so would the answer.
     story = [
@@ -135,7 +135,7 @@ def test_a_body_pays_in_another_way_while_a_person_is_being_asked() -> None:
     assert isinstance(game.owner_states[world.actors[1].owner].stop, Held)
 
 
-def test_a_body_pays_in_another_way_between_two_look_ups() -> None:
+def test_a_cancellation_between_two_look_ups_holds_the_run() -> None:
     # The pause before the next look-up is over, and the effect is read anew: no moment to leave either.
     story = [
         *CLAIMED,
@@ -154,7 +154,7 @@ def test_a_body_pays_in_another_way_between_two_look_ups() -> None:
     assert isinstance(game.owner_states[world.actors[1].owner].stop, Held)  # The first owner may be alive.
 
 
-def test_an_error_beside_an_approved_call_is_tried_for_ever() -> None:
+def test_an_error_beside_an_approved_call_ends_the_attempt_as_an_error() -> None:
     # Each attempt ended as held over a question that had its answer, so the next began at once, and no error
     # was ever counted.
     story = [
@@ -170,7 +170,7 @@ def test_an_error_beside_an_approved_call_is_tried_for_ever() -> None:
     follow(Scope(BESIDE, 2, 1, left=(0, 0, 0, 1, 0), answers=1), story)
 
 
-def test_a_body_gets_a_late_result_that_the_store_has_replaced() -> None:
+def test_a_body_gets_the_late_result_that_the_store_has_kept() -> None:
     # Attempt 3 takes back its request, and foresees that the late result of attempt 1 completes the effect.
     # That of attempt 2 reaches the store first.
     story = [

@@ -17,7 +17,7 @@ from store.rules.exploration.survivors import excused
 from store.rules.exploration.world import Game
 
 
-def test_what_may_survive_is_still_there() -> None:
+def test_each_excused_mutant_belongs_to_a_function_that_is_still_mutated() -> None:
     assert excused() <= {function.__qualname__ for function in MUTABLE}
 
 

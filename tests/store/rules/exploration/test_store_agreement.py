@@ -183,7 +183,7 @@ async def test_postgresql_holds_what_the_rules_say(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", [OnThread, pytest.param(PostgresStore, marks=pytest.mark.slow)])
-async def test_postgresql_does_so_where_others_act_between_any_two_commands_of_an_owner(
+async def test_postgresql_matches_the_rules_when_three_stores_interleave_commands(
     postgres_database: str, postgres_schema: str, traces: list[Trace], way: type[PostgresStore]
 ) -> None:
     """What a process knows of its runs is out of date then, and must decide nothing."""
