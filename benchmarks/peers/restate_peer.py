@@ -49,9 +49,10 @@ def _app(numbers: Callable[[], Iterable[int]]) -> Any:
 @contextlib.asynccontextmanager
 async def _served(app: Any, port: int) -> AsyncIterator[None]:
     """Under load, Granian did a third more than Hypercorn, and mostly more than ``restate.serve``."""
-    server = import_module("granian.server.embed").Server(
-        app, address=HOST, port=port, interface="asginl", log_enabled=False
-    )
+    embed = import_module("granian.server.embed")
+    if not hasattr(embed, "Server"):  # Granian 3 has moved it.
+        embed = import_module("granian.server.embed.asyncio")
+    server = embed.Server(app, address=HOST, port=port, interface="asginl", log_enabled=False)
     serving = asyncio.create_task(server.serve())
     try:
         yield
