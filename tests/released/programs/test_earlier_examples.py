@@ -79,6 +79,12 @@ def programs_of(page: Path) -> dict[str, str]:
     return {code: f"{page.name}:{line}" for line, code in snippets(page.read_text(encoding="utf-8"))}
 
 
+def released_programs(commit: str, page: str) -> dict[str, str]:
+    place = laid_out(commit, page) / page
+    pages = sorted(place.glob("*.md")) if place.is_dir() else [place]
+    return {code: name for one in pages for code, name in programs_of(one).items()}
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize(("commit", "page"), PAGES)
@@ -86,14 +92,14 @@ def test_a_program_of_a_page_runs(commit: str, page: str, tmp_path: Path) -> Non
     shown_today = {
         code for path in [ROOT / "README.md", *(ROOT / "docs").glob("*.md")] for code in programs_of(path)
     }
+    later = PAGES[PAGES.index((commit, page)) + 1 :]
+    shown_later = {code for one in later for code in released_programs(*one)}
     failed, outdated = {}, []
-    place = laid_out(commit, page) / page
-    pages = sorted(place.glob("*.md")) if place.is_dir() else [place]
-    programs = {code: name for one in pages for code, name in programs_of(one).items()}
+    programs = released_programs(commit, page)
     assert programs
     for code, name in programs.items():
-        if code in shown_today:
-            continue  # Today's tests run it.
+        if code in shown_today or code in shown_later:
+            continue  # Another test runs it.
         folder = tmp_path / name
         folder.mkdir()
         done = run_snippet(code, folder)

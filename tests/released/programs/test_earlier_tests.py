@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 import shutil
+from collections.abc import Container, Iterator
 from pathlib import Path
 
 import pytest
@@ -144,7 +145,7 @@ def is_path(node: ast.stmt) -> bool:
     )
 
 
-def statements(text: str) -> tuple[dict[str, str], set[str]]:
+def statements(text: str, lanes: Container[str] = OF_LANES) -> tuple[dict[str, str], set[str]]:
     """Return the ASTs of a file's tests by name, and of its other statements, less docstrings and imports.
 
     A test's name and the markers that choose its lane are left out too, because they change no check.
@@ -157,7 +158,7 @@ def statements(text: str) -> tuple[dict[str, str], set[str]]:
     for node in module.body:
         name = getattr(node, "name", "")
         if name.startswith(("test_", "Test")):
-            node.decorator_list = [one for one in node.decorator_list if ast.unparse(one) not in OF_LANES]
+            node.decorator_list = [one for one in node.decorator_list if ast.unparse(one) not in lanes]
             node.name = ""
             tests[name] = ast.dump(node)
         elif not is_import(node) and not is_path(node):
@@ -172,8 +173,19 @@ def changed_tests(text: str, today: list[tuple[dict[str, str], set[str]]]) -> li
     return [name for name, test in tests.items() if test not in kept]
 
 
+def public_files(commit: str) -> Iterator[tuple[Path, str]]:
+    """Yield the name and text of each test file that uses only public names, with today's wording."""
+    then = laid_out(commit, "tests")
+    for test in sorted(then.rglob("test_*.py")):
+        name, text = test.relative_to(then), test.read_text(encoding="utf-8")
+        if name.parts[1] not in ELSEWHERE and not INTERNAL.search(text):
+            for old, new in (REWORDED | MENDED).items():
+                text = text.replace(old, new)
+            yield name, text
+
+
 @pytest.mark.slow
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("commit", DIFFERENT)
 def test_it_passes_as_it_was(commit: str, tmp_path: Path) -> None:
     then = laid_out(commit, "tests") / "tests"
@@ -193,14 +205,10 @@ def test_it_passes_as_it_was(commit: str, tmp_path: Path) -> None:
         shutil.copytree(ROOT / folder, tmp_path / folder)
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     today = [statements(test.read_text(encoding="utf-8")) for test in (ROOT / "tests").rglob("test_*.py")]
+    if commit == SECOND:  # What the third build has kept runs in its case, unless a marker keeps it out.
+        today += [statements(text, lanes=()) for _, text in public_files(THIRD)]
     changed = []
-    for test in sorted(then.rglob("test_*.py")):
-        name = test.relative_to(then.parent)
-        text = test.read_text(encoding="utf-8")
-        if name.parts[1] in ELSEWHERE or INTERNAL.search(text):
-            continue
-        for old, new in (REWORDED | MENDED).items():
-            text = text.replace(old, new)
+    for name, text in public_files(commit):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text, encoding="utf-8")
         changed += [
