@@ -83,7 +83,7 @@ BEFORE, AFTER = 22.9 * HOUR, 23.1 * HOUR
 @pytest.mark.parametrize(
     ("declared", "stored", "contract", "sent_under", "since", "settle_left", "expected"),
     [
-        # No contract: the seeds' rule, however long ago.
+        # No contract: resend, however long ago the request was sent.
         (RESEND, RESEND, None, None, 0.0, 0.0, Resend),
         (RESEND, RESEND, None, None, 1e9, 5.0, Resend),
         # A contract: its horizon, its settle time.
