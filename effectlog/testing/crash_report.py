@@ -20,6 +20,7 @@ from effectlog._base.model import (
     RunRecord,
     RunState,
 )
+from effectlog._base.stored_phrases import VALUE_WAS_MISSING
 from effectlog._core.context import Request
 from effectlog._core.decorators.spec import EffectSpec
 from effectlog._core.effects.divergence import CURES, Divergence
@@ -462,7 +463,5 @@ def _unencodable(name: str, record: RunRecord) -> list[str]:
     return [
         f"the result of {_effect(name, effect.key)} can't be stored: {effect.evidence}"
         for effect in record.effects
-        if effect.state is EffectState.COMPLETED
-        and effect.evidence
-        and "could not be stored" in effect.evidence
+        if effect.state is EffectState.COMPLETED and effect.evidence and VALUE_WAS_MISSING in effect.evidence
     ]

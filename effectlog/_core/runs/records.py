@@ -25,6 +25,7 @@ from effectlog._base.model import (
     RunSummary,
     Waiting,
 )
+from effectlog._base.stored_phrases import VALUE_WAS_MISSING
 from effectlog._core.effects.fail_over import recorded_refusals
 from effectlog._core.features.approvals.answers import KINDS as QUESTION_KINDS
 from effectlog._core.features.approvals.answers import question_records
@@ -163,7 +164,7 @@ def _evidence(effect: EffectRow, codec: Codec) -> str | None:
         )
         lines.append(f"attempt {effect.late_attempt} reported late that it was applied, with {value}")
     if effect.value_missing:
-        lines.append(f"completed, but its result could not be stored: {effect.result_error}")
+        lines.append(f"{VALUE_WAS_MISSING}{effect.result_error}")
     return "\n".join(lines) or None
 
 
