@@ -13,6 +13,7 @@ from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
 from django.apps import AppConfig
 from django.conf import settings
 from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 from django.utils.module_loading import autodiscover_modules
 
@@ -90,6 +91,10 @@ def _close_new_connections() -> Iterator[None]:
     finally:
         for one in set(connections.all(initialized_only=True)).difference(earlier):
             one.close()
+            # Django never closes a test's in-memory database, and Python 3.13 warns when the thread ends.
+            # The test's own connection keeps the data.
+            if str(one.settings_dict["NAME"]).startswith("file:memorydb_"):
+                BaseDatabaseWrapper.close(one)
 
 
 @contextmanager
