@@ -68,7 +68,7 @@ def test_on_sqlite_it_never_waits_for_its_callers_write_lock(project: Project) -
     assert "Ran 3 tests" in project.run("-m", "shop.once_in_atomic", "SharedFile")
 
 
-def test_nor_with_the_store_in_another_file(project: Project) -> None:
+def test_it_never_waits_for_its_callers_write_lock_with_the_store_in_another_file(project: Project) -> None:
     options = {"timeout": 0.5} | ({"transaction_mode": "IMMEDIATE"} if django.VERSION >= (5, 1) else {})
     shop = {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3", "OPTIONS": options}
     project.settings = {"EFFECTLOG": {"STORE": "other.db"}, "DATABASES": {"default": shop}}
@@ -81,7 +81,7 @@ def test_it_never_waits_for_its_callers_rows(project: Project, database: str) ->
 
 
 @pytest.mark.parametrize("database", ["postgres"])
-def test_nor_if_the_project_names_its_sessions(project: Project, database: str) -> None:
+def test_it_never_waits_for_its_callers_rows_in_named_sessions(project: Project, database: str) -> None:
     project.settings["DATABASES"]["default"]["OPTIONS"] = {"application_name": "shop"}
     assert "Ran 5 tests" in project.run("-m", "shop.once_in_atomic", "OtherFile")
 

@@ -142,7 +142,7 @@ def test_a_joined_run_gets_time_signals_and_approvals() -> None:
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("kill", [False, True])
-def test_so_it_does_after_every_fault(kill: bool) -> None:
+def test_a_joined_run_that_waits_succeeds_after_every_fault(kill: bool) -> None:
     report = crash_matrix(caller, "waits", signals={"go": True}, kill=kill)
     report.raise_if_unsafe()
     assert {result.state for result in report.results} == {RunState.SUCCEEDED}

@@ -126,7 +126,7 @@ def with_postgres_tables(seen: list[int]) -> Callable[[str], Any]:
 
 
 @pytest.mark.slow
-async def test_so_it_is_on_postgresql(postgres_database: str) -> None:
+async def test_each_round_on_postgresql_writes_one_row_and_leaves_no_schema(postgres_database: str) -> None:
     seen: list[int] = []
     report = await run_matrix(
         abooks,

@@ -174,7 +174,7 @@ def test_a_task_that_succeeds_is_made_to_fail_with_faults_only_in_its_undo() -> 
 
 
 @pytest.mark.parametrize("task", [succeeds, succeeds_awaiting], ids=["def", "async def"])
-def test_so_its_unsafe_undo_is_found(task: Any) -> None:
+def test_the_unsafe_undo_of_a_task_that_succeeds_is_found(task: Any) -> None:
     (problem,) = crash_matrix(task, "without key", faults=("lost answer",)).problems
     assert problem.startswith(TWICE)
     assert problem.endswith(f"[{MADE}, lost answer undo:reserve:seat in the undo]")
@@ -184,7 +184,9 @@ def test_so_its_unsafe_undo_is_found(task: Any) -> None:
 @pytest.mark.parametrize(
     "task", [pytest.param(succeeds, marks=pytest.mark.long), succeeds_awaiting], ids=["def", "async def"]
 )
-def test_so_it_is_in_a_process_that_is_killed(task: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_real_kill_finds_the_unsafe_undo_of_a_task_that_succeeds(
+    task: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     # A forked process gets the same pickled arguments as a spawned one, and starts sooner.
     monkeypatch.setattr(crash_rounds, "multiprocessing", SimpleNamespace(get_context=lambda _: prepared()))
     (problem,) = crash_matrix(task, "without key", faults=CRASH, kill=True).problems

@@ -97,7 +97,7 @@ def a_year_in_a_thread(order: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_so_are_waits_of_code_without_await() -> None:
+def test_the_waits_of_a_sync_task_pass_the_crash_matrix() -> None:
     signals = {paid.key("A"): 7}
     report = crash_matrix(a_year_in_a_thread, "A", faults=("crash",), signals=signals)
     assert report.ok, report
@@ -112,7 +112,7 @@ async def naps(order: str) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("decided_on", ["known rows", "loaded rows"])
-def test_so_it_is_on_postgresql(
+def test_waits_pass_the_crash_matrix_on_postgresql(
     postgres_database: str, monkeypatch: pytest.MonkeyPatch, decided_on: str
 ) -> None:
     if decided_on == "loaded rows":

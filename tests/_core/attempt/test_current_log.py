@@ -113,7 +113,7 @@ async def test_a_task_and_its_effects_work_with_the_log_that_executes_them(url: 
 
 
 @pytest.mark.parametrize("task", [awaits, blocks], ids=["awaits", "blocks"])
-def test_so_it_does_without_a_loop(effect_log: EffectLog, task: Any) -> None:
+def test_a_blocking_callers_task_gets_the_log_that_executes_it(effect_log: EffectLog, task: Any) -> None:
     """By the fixture as well: its log was opened by no module of the user's."""
     found = effect_log.sync.run(task)
     with effect_log.sync.worker(tasks=[task]):

@@ -57,7 +57,7 @@ async def test_a_log_is_opened_and_closed_by_hand_as_often_as_one_likes(tmp_path
         await log.enqueue(ship, "a")
 
 
-def test_so_is_one_without_an_event_loop(tmp_path: Path) -> None:
+def test_a_log_is_opened_and_closed_by_hand_without_an_event_loop(tmp_path: Path) -> None:
     log = EffectLog(tmp_path / "a.db").sync.open()
     assert log.sync.run(ship, "a") == "a"
     log.sync.close()
@@ -136,7 +136,7 @@ def test_tasks_and_effects_show_what_they_are(what: Any, shown: str) -> None:
     assert repr(what) == str(what) == shown.format(__name__)
 
 
-async def test_so_do_logs_runs_and_workers(tmp_path: Path) -> None:
+async def test_logs_runs_and_workers_show_what_they_are_and_no_password(tmp_path: Path) -> None:
     log = EffectLog(tmp_path / "a.db")
     name = f"sqlite:///{tmp_path}/a.db"
     assert repr(log) == f"<EffectLog {name}: never opened>"

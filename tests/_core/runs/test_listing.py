@@ -113,11 +113,11 @@ async def test_small_runs_are_read_with_the_list(log: EffectLog, reads: list[str
     assert reads == (["find"] + ["get"] * len(runs) if own else ["find_whole"])
 
 
+# Nobody knows how large the runs of another store are.
+@pytest.mark.parametrize("store", ["sqlite", "postgres"], indirect=True)
 async def test_large_runs_are_read_when_looked_at_a_portion_at_a_time(
     log: EffectLog, reads: list[str], small_portions: None
 ) -> None:
-    if isinstance(log.run_service.engine.store, DictStore):
-        return  # Nobody knows how large its runs are.
     runs = await log.list_runs()
     assert reads == ["find_whole"]
     assert [(run.args["text"], run.result) for run in runs[1:]] == [
@@ -174,6 +174,7 @@ async def test_what_is_new_in_a_list_is_found_by_summaries(
     del reads[:]
     assert set(now) - set(before) == set()
     assert before == now == summaries
+    assert reads == []
     assert set(copy.deepcopy(now)) == set(map(copy.copy, before))
     await log.retry_runs(state="failed")
     await log.purge(0)

@@ -97,7 +97,7 @@ def test_a_store_that_others_lock_keeps_work_away_and_kills_nobody(terminal: Ter
 
 @pytest.mark.postgres
 @pytest.mark.slow
-def test_so_does_a_server_that_is_down(tmp_path: Path) -> None:
+def test_a_worker_is_not_ready_while_its_server_is_down(tmp_path: Path) -> None:
     shutil.copy(APPS / "health_app.py", tmp_path / "health_app.py")
     server = Server().start()
     try:

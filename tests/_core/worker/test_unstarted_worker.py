@@ -36,7 +36,7 @@ def test_it_is_warned_of_where_it_was_asked_for(log: EffectLog) -> None:
     assert warning.filename == __file__
 
 
-def test_so_is_the_one_of_log_sync(log: EffectLog) -> None:
+def test_a_sync_worker_that_was_never_entered_warns_in_its_callers_file(log: EffectLog) -> None:
     with pytest.warns(RuntimeWarning, match="was never entered") as caught:
         drop(log.sync.worker)
     assert [warning.filename for warning in caught] == [__file__]

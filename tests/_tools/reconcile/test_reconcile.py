@@ -8,7 +8,7 @@ from tempfile import NamedTemporaryFile
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
@@ -289,22 +289,26 @@ def test_a_file_that_is_not_whole_is_refused(fault: str) -> None:
 
 
 @given(st.binary(max_size=200))
+@example(b"")
 def test_no_bytes_break_the_reader(noise: bytes) -> None:
     for data in (noise, PLAIN.encode() + noise):
         try:
             export = read_export(data, "Referenz")
         except ConfigurationError:
+            assert data != PLAIN.encode(), "only noise may get a file refused"
             continue
         assert export.naming(DOUBT)
 
 
 @pytest.mark.slow
 @given(st.text(max_size=40))
+@example("")
 def test_an_id_between_any_noise_is_never_missing(noise: str) -> None:
     """Whatever a stray quote swallows: what is in the file does not count as missing."""
     data = f"Referenz,Zustand\nx,y\n{noise}\n{DOUBT},paid\n".encode("utf-8", "surrogatepass")
     try:
         export = read_export(data, "Referenz")
     except ConfigurationError:
+        assert noise, "only noise may get a file refused"
         return
     assert export.naming(DOUBT)

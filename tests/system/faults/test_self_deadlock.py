@@ -126,12 +126,12 @@ async def test_the_effect_fails_its_own_attempt_and_says_what_to_do(path: str, d
 
 @pytest.mark.slow
 @pytest.mark.parametrize("task", [leaves_it_open, awaits, swallows])
-async def test_so_it_does_whatever_the_body_makes_of_it(path: str, task: Any) -> None:
+async def test_the_attempt_fails_whatever_the_body_does_with_the_error(path: str, task: Any) -> None:
     assert "commit first" in await failed_once(path, task)
 
 
 @pytest.mark.slow
-async def test_so_it_does_where_the_system_names_no_owner_of_a_lock(
+async def test_the_attempt_fails_where_the_system_names_no_owner_of_a_lock(
     path: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As on macOS. The search for an open transaction meets every object, and must evaluate none."""

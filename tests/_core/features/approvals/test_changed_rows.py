@@ -104,7 +104,7 @@ async def test_each_change_of_a_shown_field_needs_a_new_approval(log: EffectLog)
     assert sent == [100]
 
 
-async def test_so_does_the_changed_text_of_a_registered_class(log: EffectLog) -> None:
+async def test_the_changed_text_of_a_registered_class_needs_a_new_approval(log: EffectLog) -> None:
     async with log.worker(tasks=[buys]):
         run = await log.enqueue(buys)
         first, bank["rate"] = await question(run), 2

@@ -103,7 +103,7 @@ async def test_one_refund_after_a_real_kill_at_each_record(
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("kill", [False, True], ids=["crash", "kill"])
 @pytest.mark.parametrize("task", [caller, caller_in_a_thread, two_callers], ids=["async", "thread", "two"])
-async def test_so_it_is_for_every_caller_on_both_stores(
+async def test_every_caller_refunds_once_after_a_crash_on_both_stores(
     task: Any, kill: bool, store: str, tmp_path: Path
 ) -> None:
     await play(task, store, tmp_path, kill=kill)

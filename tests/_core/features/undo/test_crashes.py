@@ -205,7 +205,7 @@ async def test_what_happened_is_undone_once_and_last_first_after_a_crash(
 
 
 @pytest.mark.slow
-async def test_so_it_is_after_a_real_kill(store: str, tmp_path: Path) -> None:
+async def test_what_happened_is_undone_once_after_a_real_kill(store: str, tmp_path: Path) -> None:
     await play(store, tmp_path, "hold", "applied", kill=True, every=9)
 
 
@@ -213,7 +213,7 @@ async def test_so_it_is_after_a_real_kill(store: str, tmp_path: Path) -> None:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("kill", [False, True], ids=["crash", "kill"])
 @pytest.mark.parametrize(("policy", "fate"), LAST_BOOKINGS)
-async def test_so_it_is_at_each_record_on_both_stores(
+async def test_what_happened_is_undone_once_after_a_crash_at_each_record_on_both_stores(
     store: str, tmp_path: Path, policy: str, fate: str, kill: bool
 ) -> None:
     await play(store, tmp_path, policy, fate, kill=kill)
