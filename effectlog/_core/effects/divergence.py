@@ -23,7 +23,7 @@ from effectlog._core.effects.fail_over import check_request, latest_refusal
 from effectlog._core.effects.lost_answers import earlier_error
 from effectlog._core.effects.sync_or_async import Operation, Sleep
 from effectlog._core.effects.tries import conflict
-from effectlog._core.features.approvals.ask import ask_about_step, ask_first
+from effectlog._core.features.approvals.ask import ask_about_step, ask_first, is_rejected
 from effectlog.errors import EffectRejected
 from effectlog.store.rows import MarkRow
 
@@ -105,7 +105,7 @@ async def _missed(attempt: Attempt, key: str, name: str, tried: Place | None, is
     in_body = attempt.body.is_main_caller
     if tried is not None and in_body:
         earlier.resumed_at = max(earlier.resumed_at, tried)
-    if not missed():
+    if not missed() or is_rejected(attempt, key):  # A rejected step is never sent, so it overtakes nothing.
         return []
     may_be_item = not (in_body or missed(concurrent=True))
     earlier.waiting.append(caller := running_task())

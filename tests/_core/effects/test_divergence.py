@@ -20,6 +20,7 @@ from effectlog import (
     ConfigurationError,
     EffectLog,
     EffectLogWarning,
+    EffectRejected,
     NotApplied,
     QuestionRecord,
     Retry,
@@ -317,6 +318,56 @@ async def test_an_approval_does_not_cover_a_later_fallback(log: EffectLog, provi
     assert (await question_of(log, pays)).missed == "effect 'send:c'"
 
 
+@effect(key="refund", approval="Refund?")
+async def refund() -> None:
+    current.request("refund")
+
+
+async def refund_or_apologise() -> None:
+    try:
+        await refund()
+    except EffectRejected:
+        await send_async("apology")
+
+
+@MODES
+async def test_the_fallback_of_a_rejected_sibling_is_no_other_way(
+    log: EffectLog, providers: Providers, alarms: list[Any], mode: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    @effect(key="payout", approval="Pay out?")
+    async def pay_out() -> None:
+        providers.request("payout")
+
+    async def both() -> None:
+        await asyncio.gather(pay_out(), refund_or_apologise())
+
+    # A busy machine may take long to replay the sibling.
+    monkeypatch.setattr("effectlog._core.effects.divergence._BEFORE_WARNING", 30.0)
+    monkeypatch.setattr("effectlog._core.effects.divergence._BEFORE_ASKING", 30.0)
+    with pytest.raises(RunHeld) as held:
+        await log.run(pays := task(both, key="order", on_divergence=mode))
+    await log.reject(held.value.run_id, "refund", by="Ada")
+    await answer(log, "approve", await question_of(log, pays))
+    await log.run(pays)
+    assert (providers.applied, alarms) == (["apology", "payout"], [])
+
+
+async def test_a_task_with_ignore_replays_a_rejection_and_its_fallback(
+    log: EffectLog, providers: Providers
+) -> None:
+    async def close_order(card: str = "visa") -> None:
+        await refund_or_apologise()
+        await send_async("receipt")
+
+    providers.down("receipt")
+    closes = task(close_order, "caller", key="order", ignore=["card"])
+    await answer(log, "reject", await question_of(log, closes))
+    with pytest.raises(ConnectionRefusedError):
+        await closes()
+    await closes()
+    assert providers.applied == ["apology", "receipt"]
+
+
 async def test_show_explains_the_question(store: str, log: EffectLog, tmp_path: Any) -> None:
     question = await question_of(log, holding(cleans_up))
     shown = await asyncio.to_thread(Terminal(tmp_path, store).inside, "show", question.run_id)
@@ -407,6 +458,13 @@ async def test_a_replayed_step_is_not_a_divergence(log: EffectLog, start: Any, b
 async def test_a_run_that_another_caller_has_made_is_a_step_once_it_is_joined(log: EffectLog) -> None:
     await log.run(sender, "old")
     assert "with key 'old'" in (await question_of(log, holding(lambda: refunds(sender)))).missed
+
+
+async def test_a_rejected_run_stays_rejected_after_another_caller_has_made_it(log: EffectLog) -> None:
+    await answer(log, "reject", await question_of(log, pays := holding(lambda: refunds(sender))))
+    await log.run(sender, "new")
+    with pytest.raises(RunFailed, match="was rejected by Ada"):
+        await log.run(pays)
 
 
 async def test_a_failed_run_is_no_step_but_its_restart_is_checked(

@@ -100,6 +100,15 @@ def _last_question(attempt: Attempt, key: str) -> MarkRow | None:
     return newest(lambda mark_key: attempt.marks.rows.get((MarkKind.QUESTION, mark_key)), key)
 
 
+def is_rejected(attempt: Attempt, key: str) -> bool:
+    """Whether a recorded rejection rules the step out. An effect in doubt follows its policy instead."""
+    asked, effect = _last_question(attempt, key), attempt.journal.get(key)
+    if asked is None or (effect is not None and effect.unsettled):
+        return False
+    answer = attempt.marks.rows.get((MarkKind.ANSWER, asked.key))
+    return answer is not None and not verdict_of(answer).approved
+
+
 def _question(call: CallState, missed: str | None) -> Question | None:
     """Return the call's approval question, or None if no approval is required or was ever requested."""
     spec, arguments = call.spec, call.call.arguments
