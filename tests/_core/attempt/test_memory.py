@@ -49,7 +49,6 @@ class Cargo:
 
 def held() -> dict[int, Any]:
     """What there still is of attempts, and of their arguments."""
-    gc.collect()
     return {id(found): found for found in gc.get_objects() if type(found) in (Attempt, Cargo)}
 
 
@@ -66,12 +65,13 @@ async def leaving_nothing() -> AsyncIterator[None]:
     """All that is made in here of what attempts hold goes, once they have had the time to leave."""
     others = held()  # A test that failed keeps its frames.
     yield
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(20):
-            while held().keys() - others:
-                forget_timers()
-                await asyncio.sleep(0.01)
-    assert [kept for key, kept in held().items() if key not in others] == []
+
+    def left() -> list[str]:
+        forget_timers()
+        gc.collect()
+        return [repr(kept) for key, kept in held().items() if key not in others]  # Text keeps nothing alive.
+
+    await eventually(left, lambda kept: kept == [], timeout=20)
 
 
 @contextlib.asynccontextmanager
