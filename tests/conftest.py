@@ -14,17 +14,11 @@ import signal
 import sys
 import tempfile
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from support import lanes, own_tasks, platforms
+from support import lanes, own_tasks, platforms, shared_folders
 from support.postgres_server import postgres_database, postgres_schema, postgres_tables, postgres_url
-
-try:
-    import fcntl
-except ImportError:  # Windows, where nothing keeps the processes of a run apart.
-    fcntl = None  # type: ignore[assignment]
 
 # One server for the whole run of a process.
 __all__ = ["postgres_database", "postgres_schema", "postgres_tables", "postgres_url"]
@@ -55,6 +49,7 @@ def pytest_configure() -> None:
     if "TMPDIR" not in os.environ and has_room_in_memory():
         os.environ["TMPDIR"] = str(MEMORY)
         tempfile.tempdir = None  # It is looked up once.
+    shared_folders.root()  # Before the workers start, so that they inherit it.
 
 
 def has_room_in_memory() -> bool:
@@ -125,34 +120,22 @@ def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
         gc.set_threshold(*usual)
 
 
-@contextmanager
-def _flock(path: Path, operation: int, mode: str = "a") -> Iterator[None]:
-    """Unlocked by its word: a process that a test forked may have the file open for longer than the test
-    takes."""
-    with path.open(mode) as file:
-        fcntl.flock(file, operation)
-        try:
-            yield
-        finally:
-            fcntl.flock(file, fcntl.LOCK_UN)
-
-
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report(
     collector: pytest.Collector,
 ) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
     """Of the processes of this run, one compiles a file of tests, and the others read what it compiled."""
-    if fcntl is None or not isinstance(collector, pytest.Module):
+    if not isinstance(collector, pytest.Module):
         return (yield)
-    with _flock(collector.path, fcntl.LOCK_EX, "r"):
+    with shared_folders.flock(collector.path, mode="r"):
         return (yield)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)  # Outside of the test's time limit.
 def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
     """Readers and writers over the processes of this run: a timed test writes, the others read."""
-    if fcntl is None or not hasattr(item.config, "workerinput"):
+    if not hasattr(item.config, "workerinput"):
         return (yield)
     room = Path(item.config.option.basetemp).parent / "room"  # Shared by the processes of this run.
-    with _flock(room, fcntl.LOCK_EX if timed(item) else fcntl.LOCK_SH):
+    with shared_folders.flock(room, shared=not timed(item)):
         return (yield)
