@@ -15,7 +15,7 @@ import yaml
 from hatchling.builders.wheel import WheelBuilder
 from released.face.__main__ import all_paths
 from released.face.offered import FOR_PROGRAMS, FOR_STORES, offered
-from support.released_builds import FIFTH, FIRST, FOURTH, SECOND, THIRD, laid_out
+from support.released_builds import RELEASES, laid_out
 
 import effectlog
 
@@ -115,7 +115,7 @@ def test_star_imports_bring_no_new_name_that_shadows_a_users_own() -> None:
     }
 
 
-@pytest.mark.parametrize("build", [FIRST, SECOND, THIRD, FOURTH, FIFTH])
+@pytest.mark.parametrize("build", RELEASES)
 def test_every_name_in_a_public_modules_all_is_still_there(build: str) -> None:
     root = laid_out(build, "effectlog")
     names = []

@@ -12,7 +12,7 @@ import pytest
 import yaml
 from released.face.__main__ import FILES, recorded
 from released.face.narrower import narrower
-from support.released_builds import THIRD, laid_out
+from support.released_builds import LATEST, RELEASES, THIRD, laid_out
 
 
 def compare(name: str, now: dict[str, Any]) -> None:
@@ -28,11 +28,13 @@ def test_what_is_declared_is_as_wide_as_before(name: str) -> None:
 
 
 @pytest.mark.history
+@pytest.mark.gate_runs(f"{LATEST}-*")
 @pytest.mark.parametrize("name", FILES)
-def test_the_record_still_has_all_that_the_latest_release_recorded(name: str) -> None:
+@pytest.mark.parametrize("commit", RELEASES[RELEASES.index(THIRD) :])  # The first two had no record.
+def test_the_record_still_has_all_that_a_release_recorded(commit: str, name: str) -> None:
     """The other tests hold the build to the record, which somebody could narrow by hand."""
     face = "tests/released/face"
-    released = yaml.safe_load((laid_out(THIRD, face) / face / f"{name}.yaml").read_text(encoding="utf-8"))
+    released = yaml.safe_load((laid_out(commit, face) / face / f"{name}.yaml").read_text(encoding="utf-8"))
     assert list(narrower(released, recorded(name))) == []
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Generator
-from fnmatch import fnmatch
+from fnmatch import fnmatch, fnmatchcase
 from functools import cache
 from pathlib import Path
 
@@ -57,14 +57,14 @@ NEEDED_IN = {
 NEEDED_BY_FIXTURE = {"postgres_url": "postgres", "browser": "browser"}
 ON_POSTGRES = re.compile("postgres|asyncpg|psycopg")
 """In the name of a case. Such a case asks for its server only while it is set up."""
-NEEDS = {"postgres", "framework", "browser", "history", "slow", "long", "timed", "paced"}
+NEEDS = {"postgres", "framework", "browser", "history", "slow", "long", "nightly", "timed", "paced"}
 SLOW_TIME_LIMIT = 600
 """Seconds. Beside tests that each start several workers, a test that computes takes seven times as long."""
 
 LISTED_SKIPS = {
     "eager tasks came with Python 3.12": "*",
     "tasks begin eagerly since Python 3.12": "*",
-    "threads can inherit a context since Python 3.14": "suite 3.12 3.13",
+    "threads can inherit a context since Python 3.14": "suite repeats 3.12 3.13",
     "a sync agent can't call an async tool": "*",
     "Windows": "windows",
     "only Linux ": "windows macos",
@@ -110,6 +110,23 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     leads_there = any(place.is_relative_to(collection_path) for place in found_at(CORE))
     wanted = (leads_there or lies_in(collection_path, CORE)) and not needs_at(collection_path)
     return None if wanted else True
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem() -> Generator[None, object, object]:
+    """Mark the cases of a table as ``nightly``, except those that its marker ``gate_runs`` names."""
+    cases = yield
+    if isinstance(cases, list) and cases and (marker := cases[0].get_closest_marker("gate_runs")):
+        ids = {case.callspec.id: case for case in cases}
+        for pattern in marker.args:
+            if not any(fnmatchcase(one, pattern) for one in ids):  # A renamed case would leave the gate.
+                pytest.fail(
+                    f"{cases[0].originalname} has no case {pattern!r}: it has {[*ids]}", pytrace=False
+                )
+        for one, case in ids.items():
+            if not any(fnmatchcase(one, pattern) for pattern in marker.args):
+                case.add_marker("nightly")
+    return cases
 
 
 @pytest.hookimpl(tryfirst=True)  # Before pytest chooses by the markers.

@@ -5,51 +5,53 @@ Nothing of it is copied into the tree, where a later change could mend what it w
 
 from __future__ import annotations
 
-import atexit
 import io
 import os
 import re
-import shutil
 import subprocess
 import sys
 import tarfile
-import tempfile
-from functools import cache
 from importlib.metadata import version
 from pathlib import Path
 
 import pytest
 
+from support.shared_folders import made_once
+
 ROOT = Path(__file__).parents[2]
-FIRST, SECOND, THIRD, FOURTH, FIFTH = "647e976", "6eef58e", "23a7a89", "5665f57", "30e28e9"
+RELEASES = ("647e976", "6eef58e", "23a7a89", "5665f57", "30e28e9", "8bcc853")
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = RELEASES
+LATEST = RELEASES[-1]
 _WHOLE_NAMES = {
     FIRST: "647e976c0052dd5a395631408ede764be420d868",
     SECOND: "6eef58e855eda220bf7c4b92f63bb7296bc7c8c3",
     THIRD: "23a7a89a9b56c2e58dfbd4626b10f24f79bf8498",
     FOURTH: "5665f57c150191385ef917a33e1ac1c0e8875498",
     FIFTH: "30e28e9251cde58b3b96931c3f675fbe73a0a245",
+    SIXTH: "8bcc8531a5a44a90e59be9695756e2bf2e2683f1",
 }
 _AIOSQLITE = "0.22.1"
 """What the first two builds work with: they reach into its connections."""
 
 
-@cache
-def laid_out(commit: str, *paths: str) -> Path:
-    """Return a new folder that holds these files and folders of the commit, until this process ends.
-
-    Skips the test in a clone without the commit.
-    """
+def unpack(commit: str, folder: Path, *paths: str) -> None:
+    """Write these files and folders of the commit into the folder. Skips the test in a clone without it."""
     done = subprocess.run(["git", "archive", commit, *paths], cwd=ROOT, capture_output=True, check=False)
     if done.returncode:
         said = done.stderr.decode().strip()
         fetch = f"git fetch --depth=1 origin {_WHOLE_NAMES.get(commit, commit)}"
         pytest.skip(f"needs the released build {commit}; `{fetch}` brings it ({said})")
-    folder = Path(tempfile.mkdtemp(prefix=f"effectlog-{commit}-"))
-    atexit.register(shutil.rmtree, folder, ignore_errors=True)
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as files:
         files.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has none.
         files.extractall(folder)
-    return folder
+
+
+def laid_out(commit: str, path: str) -> Path:
+    """Return a folder that holds this file or folder of the commit. Don't change it: all tests share it.
+
+    So Python compiles each build once in a run.
+    """
+    return made_once(f"{commit}-{path.replace('/', '-')}", lambda folder: unpack(commit, folder, path))
 
 
 def environment_of(commit: str) -> dict[str, str]:
@@ -57,15 +59,15 @@ def environment_of(commit: str) -> dict[str, str]:
 
     Start it in another folder than this source: Python may look there first.
     """
-    folder = laid_out(commit, "effectlog")
-    if (
-        commit in (FIRST, SECOND)
-        and version("aiosqlite") != _AIOSQLITE
-        and not (folder / "aiosqlite").exists()
-    ):
-        install = ["pip", "install", "--quiet", "--no-deps", f"--target={folder}", f"aiosqlite=={_AIOSQLITE}"]
-        subprocess.run([sys.executable, "-m", *install], check=True)
-    return os.environ | {"PYTHONPATH": str(folder)}
+    paths = [laid_out(commit, "effectlog")]
+    if commit in (FIRST, SECOND) and version("aiosqlite") != _AIOSQLITE:
+        paths.append(made_once("aiosqlite", _install_aiosqlite))
+    return os.environ | {"PYTHONPATH": os.pathsep.join(map(str, paths))}
+
+
+def _install_aiosqlite(folder: Path) -> None:
+    install = ["pip", "install", "--quiet", "--no-deps", f"--target={folder}", f"aiosqlite=={_AIOSQLITE}"]
+    subprocess.run([sys.executable, "-m", *install], check=True)
 
 
 def failed_tests(folder: Path, arguments: list[str], environment: dict[str, str] | None = None) -> set[str]:

@@ -163,6 +163,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs(f"sqlite-{SECOND}", f"postgres-{THIRD}")
 @pytest.mark.parametrize("commit", [SECOND, THIRD])
 async def test_a_busy_worker_of_an_earlier_build_goes_on_and_restarts(
     commit: str, not_yet_made: str, tmp_path: Path

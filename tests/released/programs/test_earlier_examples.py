@@ -9,7 +9,6 @@ from __future__ import annotations
 import runpy
 import subprocess
 import sys
-from functools import cache
 from pathlib import Path
 
 import pytest
@@ -17,13 +16,17 @@ from support.released_builds import (
     FIFTH,
     FIRST,
     FOURTH,
+    LATEST,
     ROOT,
     SECOND,
+    SIXTH,
     THIRD,
     environment_of,
     failed_tests,
     laid_out,
+    unpack,
 )
+from support.shared_folders import made_once
 from support.snippets import run_snippet, snippets
 
 from effectlog import ConfigurationError, EffectLog, durable_task, effect
@@ -46,6 +49,8 @@ PAGES = [
     (FOURTH, "docs"),
     (FIFTH, "README.md"),
     (FIFTH, "docs"),
+    (SIXTH, "README.md"),
+    (SIXTH, "docs"),
 ]
 """Every page of them that shows a program, or the folder of those pages."""
 PROMISES = [
@@ -67,8 +72,13 @@ EXAMPLE_TESTS = {
         f"{AN_EXAMPLE_RUNS}[web_shop_story]",
         "tests/examples/test_examples.py::test_who_is_on_call_finds_the_one_order_that_matters",
     ],
+    SIXTH: [
+        "tests/examples/test_examples.py::test_an_example_prints_its_output_without_warnings_or_leftover_files",
+        "tests/examples/test_examples.py::test_both_workers_export_one_trace_over_otlp",
+        "tests/examples/test_webhook.py",
+    ],
 }
-"""The third build's examples, and those that had changed by the fifth. None of them is today's.
+"""The examples of the third and the sixth build, and those that had changed by the fifth.
 
 The fourth build's examples are the fifth's, except for the place of three imports of the standard library.
 """
@@ -87,6 +97,7 @@ def released_programs(commit: str, page: str) -> dict[str, str]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
+@pytest.mark.gate_runs(f"{LATEST}-*")
 @pytest.mark.parametrize(("commit", "page"), PAGES)
 def test_a_program_of_a_page_runs(commit: str, page: str, tmp_path: Path) -> None:
     shown_today = {
@@ -112,15 +123,17 @@ def test_a_program_of_a_page_runs(commit: str, page: str, tmp_path: Path) -> Non
         pytest.skip(f"{commit} itself fails {outdated}")
 
 
-@cache
 def programs_and_tests(commit: str) -> Path:
     """Lay out the commit without its package. Type checkers see no earlier path, and get the public one."""
-    folder = laid_out(commit, ":!effectlog")
-    typed = folder / "tests" / "typing" / "passes.py"
-    if commit in (FIRST, SECOND, THIRD):
-        text = typed.read_text(encoding="utf-8")
-        typed.write_text(text.replace("from effectlog.tasks import", "from effectlog import"), "utf-8")
-    return folder
+
+    def fill(folder: Path) -> None:
+        unpack(commit, folder, ":!effectlog")
+        typed = folder / "tests" / "typing" / "passes.py"
+        if commit in (FIRST, SECOND, THIRD):
+            text = typed.read_text(encoding="utf-8")
+            typed.write_text(text.replace("from effectlog.tasks import", "from effectlog import"), "utf-8")
+
+    return made_once(f"{commit}-programs", fill)
 
 
 def failures(
@@ -138,6 +151,7 @@ def check(commit: str, tests: list[str], folder: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("test", PROMISES)
 @pytest.mark.parametrize("commit", [FIRST, SECOND])
@@ -147,12 +161,20 @@ def test_a_program_does_what_its_own_tests_say(commit: str, test: str, tmp_path:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
+@pytest.mark.gate_runs(LATEST)
 @pytest.mark.parametrize("commit", EXAMPLE_TESTS)
 def test_released_examples_pass_their_own_tests(commit: str, tmp_path: Path) -> None:
     check(commit, EXAMPLE_TESTS[commit], tmp_path)
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
+def test_the_latest_releases_typed_calls_are_judged_as_before(tmp_path: Path) -> None:
+    check(LATEST, [TYPES_ARE_KEPT.replace("tests/", "tests/system/")], tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_released_tracing_example_collects_all_spans_in_one_trace(tmp_path: Path) -> None:
     """It does the same from the third build to the fifth. Their test of it imports internal names."""
     command = [sys.executable, programs_and_tests(FIFTH) / "examples" / "tracing", tmp_path]
@@ -162,7 +184,7 @@ def test_the_released_tracing_example_collects_all_spans_in_one_trace(tmp_path: 
 def test_a_clone_without_an_earlier_build_says_what_to_fetch() -> None:
     absent = "0" * 40
     with pytest.raises(pytest.skip.Exception, match=f"git fetch --depth=1 origin {absent}"):
-        laid_out(absent)
+        laid_out(absent, "effectlog")
 
 
 # A store that was written by the page of an earlier build works with today's log.
@@ -181,7 +203,8 @@ async def ship(parcel: str) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", [SECOND, THIRD])
+@pytest.mark.gate_runs(THIRD, LATEST)
+@pytest.mark.parametrize("commit", [SECOND, THIRD, SIXTH])
 async def test_the_example_of_the_page_gives_every_guarantee_and_serves_a_worker(commit: str) -> None:
     example = runpy.run_path(str(laid_out(commit, EXAMPLE) / EXAMPLE))
     shared, clock = [example["Database"]()], MovableClock()
@@ -193,11 +216,12 @@ async def test_the_example_of_the_page_gives_every_guarantee_and_serves_a_worker
     async with EffectLog(example["DictStore"]([])) as log, log.worker():
         run = await log.enqueue(ship, "lamp")
         assert await run.result(10) == "lamp packed"
-        for option, call in {
+        added_later = {
             "erase": lambda: log.erase([run.id]),
             "keep_keys": lambda: log.purge(0, keep_keys=60),
             "pause_destination": lambda: log.pause_destination("bank", by="ann"),
-        }.items():
+        }
+        for option, call in added_later.items() if commit in (SECOND, THIRD) else ():
             with pytest.raises(ConfigurationError, match=option):
                 await call()
         assert await log.purge(0) == 1

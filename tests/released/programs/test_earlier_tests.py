@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from support.lanes import NEEDS
-from support.released_builds import ROOT, SECOND, THIRD, failed_tests, laid_out
+from support.released_builds import LATEST, ROOT, SECOND, SIXTH, THIRD, failed_tests, laid_out
 
 INTERNAL = re.compile(
     r"^\s*(from|import) effectlog\.(?!blocking|clients|destinations|errors|telemetry|testing|ui)"
@@ -18,7 +18,7 @@ INTERNAL = re.compile(
     re.MULTILINE,
 )
 """What a test uses that no program may rely on."""
-OF_LANES = {f"pytest.mark.{need}" for need in NEEDS - {"long"}}
+OF_LANES = {f"pytest.mark.{need}" for need in NEEDS - {"long"} | {"gate_runs"}}
 ELSEWHERE = ("architecture", "benchmarks", "docs", "examples", "exploration", "released", "typing")
 """Folders about the project itself, and those whose programs run in the tests beside this one."""
 SINCE_SECOND = {
@@ -42,7 +42,7 @@ SINCE_BOTH = {"test_an_error_of_the_codec_itself_does_not_send_it_again": "the f
 SINCE_THIRD = {
     "test_nobody_is_told_to_retry_what_every_attempt_sees_again": "RunFailed advises no retry either"
 }
-DIFFERENT = {SECOND: SINCE_SECOND | SINCE_BOTH, THIRD: SINCE_THIRD | SINCE_BOTH}
+DIFFERENT = {SECOND: SINCE_SECOND | SINCE_BOTH, THIRD: SINCE_THIRD | SINCE_BOTH, SIXTH: {}}
 """For each released build, the tests of what differs on purpose today, and why."""
 STEADIED = {
     "test_the_help_answers_at_once",
@@ -122,6 +122,10 @@ MENDED = {
 }
 """Flaws of the earlier tests: a thread of another test may end meanwhile, a busy loop connects late, and the
 metrics name the effects of other tests, some of which have "secret" in their names."""
+REPLACED = {SECOND: REWORDED | MENDED, THIRD: REWORDED | MENDED, SIXTH: {}}
+"""For each released build, the pieces of its tests that are replaced before they run."""
+ALWAYS_RUN = {SIXTH: ["tests/_core/effects/test_replay.py"]}
+"""A new release has no changed test yet, and pytest must not get an empty list."""
 
 
 def is_import(node: ast.stmt) -> bool:
@@ -158,7 +162,9 @@ def statements(text: str, lanes: Container[str] = OF_LANES) -> tuple[dict[str, s
     for node in module.body:
         name = getattr(node, "name", "")
         if name.startswith(("test_", "Test")):
-            node.decorator_list = [one for one in node.decorator_list if ast.unparse(one) not in lanes]
+            node.decorator_list = [
+                one for one in node.decorator_list if ast.unparse(one).partition("(")[0] not in lanes
+            ]
             node.name = ""
             tests[name] = ast.dump(node)
         elif not is_import(node) and not is_path(node):
@@ -179,13 +185,14 @@ def public_files(commit: str) -> Iterator[tuple[Path, str]]:
     for test in sorted(then.rglob("test_*.py")):
         name, text = test.relative_to(then), test.read_text(encoding="utf-8")
         if name.parts[1] not in ELSEWHERE and not INTERNAL.search(text):
-            for old, new in (REWORDED | MENDED).items():
+            for old, new in REPLACED[commit].items():
                 text = text.replace(old, new)
             yield name, text
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
+@pytest.mark.gate_runs(LATEST)
 @pytest.mark.parametrize("commit", DIFFERENT)
 def test_it_passes_as_it_was(commit: str, tmp_path: Path) -> None:
     then = laid_out(commit, "tests") / "tests"
@@ -198,7 +205,7 @@ def test_it_passes_as_it_was(commit: str, tmp_path: Path) -> None:
             dirs_exist_ok=True,
         )
     todays = {path.parent.name: path for path in (ROOT / "tests").rglob("conftest.py")}
-    for earlier in then.glob("*/**/conftest.py"):  # Their folders have moved.
+    for earlier in then.glob("*/**/conftest.py") if commit in (SECOND, THIRD) else ():  # Their folders moved.
         name = earlier.parent.name.replace("transactions", "transactional")
         shutil.copy(todays[name], tmp_path / earlier.relative_to(then.parent))
     for folder in ("examples", "docs"):
@@ -207,7 +214,7 @@ def test_it_passes_as_it_was(commit: str, tmp_path: Path) -> None:
     today = [statements(test.read_text(encoding="utf-8")) for test in (ROOT / "tests").rglob("test_*.py")]
     if commit == SECOND:  # What the third build has kept runs in its case, unless a marker keeps it out.
         today += [statements(text, lanes=()) for _, text in public_files(THIRD)]
-    changed = []
+    changed = [*ALWAYS_RUN.get(commit, ())]
     for name, text in public_files(commit):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text, encoding="utf-8")

@@ -13,6 +13,7 @@ from effectlog.store.rows import NewRun
 
 @pytest.mark.slow
 @pytest.mark.history
+@pytest.mark.gate_runs("sqlite")
 def test_the_earlier_build_honours_kept_keys(not_yet_made, tmp_path):
     with ExitStack() as running:
         agency = Agency(not_yet_made, THIRD, tmp_path, running)

@@ -123,6 +123,7 @@ def agency(not_yet_made: str, commit: str, tmp_path: Path) -> Iterator[Agency]:
 
 @pytest.mark.slow
 @pytest.mark.paced
+@pytest.mark.gate_runs("sqlite-*")
 @pytest.mark.parametrize("commit", [SECOND])
 def test_both_builds_share_a_store_with_once_and_undo(agency: Agency) -> None:
     for chapter in (
@@ -137,6 +138,7 @@ def test_both_builds_share_a_store_with_once_and_undo(agency: Agency) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("postgres-*")
 @pytest.mark.parametrize("commit", [THIRD])
 def test_a_build_that_knows_both_finishes_what_the_other_began(agency: Agency) -> None:
     for who, first, second in (("ann", agency.earlier, agency.today), ("bob", agency.today, agency.earlier)):

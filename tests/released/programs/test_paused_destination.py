@@ -60,6 +60,7 @@ def fleet(not_yet_made: str, tmp_path: Path) -> Iterator[Fleet]:
         yield Fleet(not_yet_made, tmp_path, running)
 
 
+@pytest.mark.gate_runs("postgres")
 def test_workers_share_the_probes_and_outlive_a_kill_in_one(fleet: Fleet, tmp_path: Path) -> None:
     (tmp_path / "down").touch()
     fleet.worker()
@@ -77,6 +78,7 @@ def test_workers_share_the_probes_and_outlive_a_kill_in_one(fleet: Fleet, tmp_pa
     assert (starts[3] - starts[2]).total_seconds() > 4.9
 
 
+@pytest.mark.gate_runs("sqlite")
 def test_an_earlier_worker_obeys_an_operator_also_after_a_rollback(fleet: Fleet) -> None:
     today, earlier = fleet.worker(), fleet.worker(environment_of(THIRD))
     until(fleet.log.list_limits)

@@ -29,6 +29,7 @@ with EffectLog(sys.argv[1], fingerprint_secret=SECRET) as log:
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("sqlite")
 def test_the_earlier_build_reads_the_same(not_yet_made: str, tmp_path: Path) -> None:
     for program in ("compat_app.py", "fill_store.py"):
         shutil.copy(FOLDER / program, tmp_path)

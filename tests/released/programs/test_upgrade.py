@@ -22,7 +22,7 @@ from typing import Any
 
 import pytest
 from support import APPS
-from support.released_builds import FIRST, SECOND, THIRD, environment_of
+from support.released_builds import FIRST, LATEST, SECOND, THIRD, environment_of
 from support.released_stores import differences
 
 from effectlog import EffectLog
@@ -109,13 +109,14 @@ class Shop:
         return records
 
 
-@pytest.fixture(params=[SECOND, THIRD])
+@pytest.fixture(params=[SECOND, THIRD, LATEST])
 def shop(request: pytest.FixtureRequest, not_yet_made: str, tmp_path: Path) -> Iterator[Shop]:
     with ExitStack() as running:
         yield Shop(not_yet_made, request.param, tmp_path, running)
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs(f"{SECOND}-sqlite", f"{LATEST}-postgres")
 def test_each_payment_is_made_once_whoever_is_killed_stopped_or_taken_back(shop: Shop) -> None:
     shop.open(EARLIER)
     shop.take_orders()

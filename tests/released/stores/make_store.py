@@ -20,7 +20,7 @@ TESTS = HERE.parents[1]
 sys.path.insert(0, str(TESTS))
 
 from support.postgres_server import Server, binaries  # noqa: E402 - the folder of tests is no package
-from support.released_builds import environment_of, laid_out  # noqa: E402 - as above
+from support.released_builds import environment_of  # noqa: E402 - as above
 from support.released_stores import STORES  # noqa: E402 - as above
 
 _ONLY_FOR_ITS_OWN_VERSION = re.compile(r"^(\\(un)?restrict .*|SET transaction_timeout = 0;)\n", re.MULTILINE)
@@ -28,10 +28,6 @@ _ONLY_FOR_ITS_OWN_VERSION = re.compile(r"^(\\(un)?restrict .*|SET transaction_ti
 
 def make(commit: str, database: str, store: str) -> Path:
     """Fill an empty store, and return its folder of the sample."""
-    build = laid_out(commit, "effectlog")
-    # Tracebacks are stored, so what they name lies in one temporary folder.
-    for program in ("compat_app.py", "fill_store.py"):
-        shutil.copy(HERE / program, build)
     sample = HERE / commit / database
     sample.mkdir(parents=True, exist_ok=True)
     ledger, expected = sample / "ledger.jsonl", sample / "expected.json.gz"
@@ -39,7 +35,11 @@ def make(commit: str, database: str, store: str) -> Path:
     environment = environment_of(commit)
     environment["PYTHONPATH"] += f":{TESTS}"
     environment |= {"COMPAT_LEDGER": str(ledger), "COMPAT_MAKING": "1"}
-    subprocess.run([sys.executable, "fill_store.py", store, expected], cwd=build, env=environment, check=True)
+    with tempfile.TemporaryDirectory() as folder:  # Tracebacks are stored, and must not name this checkout.
+        for program in ("compat_app.py", "fill_store.py"):
+            shutil.copy(HERE / program, folder)
+        command = [sys.executable, "fill_store.py", store, expected]
+        subprocess.run(command, cwd=folder, env=environment, check=True)
     return sample
 
 

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 from support.polling import eventually_sync
 from support.postgres_server import copied_database
+from support.released_builds import FIRST, LATEST, SECOND
 from support.released_stores import FOLDER, SAMPLES, contents, differences, expected, requests, restored
 from support.terminal import Terminal
 
@@ -38,6 +39,7 @@ WITH_CONTEXT = [one for one in SAMPLES if one.parent.name not in ("647e976", "6e
 """The stores that have the columns for carried values and error fields."""
 WITH_PAUSES = [one for one in WITH_CONTEXT if one.parent.name != "bfe8697"]
 """The stores that have paused destinations and kept keys."""
+OF_TODAYS_SCHEMA = [one for one in WITH_PAUSES if one.parent.name != "9d67f67"]
 YEARS = 1e9
 """Seconds after which every sleep and deadline is over."""
 FAR_OFF = {"delayed", "later"}
@@ -125,6 +127,7 @@ def test_every_run_is_read_as_it_was(sample: Path, store: str, app: Any) -> None
         assert differences(expected(sample), contents(opened.sync)) == {}
 
 
+@pytest.mark.gate_runs("* sqlite", f"{FIRST} postgres", f"{LATEST} postgres")
 def test_a_known_key_returns_its_stored_run_and_a_purged_key_makes_a_new_one(store: str, app: Any) -> None:
     tasks = {name: task for task in vars(app).values() if isinstance(task, Task) for name in task.spec.names}
     with EffectLog(store, fingerprint_secret=app.SECRET) as opened:
@@ -171,6 +174,7 @@ def test_a_pause_and_the_kept_keys_still_hold(store: str, app: Any) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs(f"{FIRST} *", f"{LATEST} sqlite")
 @pytest.mark.parametrize(
     # Commands are slow on PostgreSQL, and these stores have no other tables than the one before them.
     "sample",
@@ -181,11 +185,7 @@ def test_commands_migrate_and_read_the_store_of_an_earlier_build(
     sample: Path, store: str, tmp_path: Path
 ) -> None:
     terminal, runs = Terminal(tmp_path, store), expected(sample)["runs"]
-    first = (
-        "was up to date"
-        if sample.parent.name in ("b95408f", "ac49cf5", "9de017a", "24a55f9", "cd46339", "825bafc")
-        else "is brought up to date by 00"
-    )
+    first = "was up to date" if sample in OF_TODAYS_SCHEMA else "is brought up to date by 00"
     assert f"the schema {first}" in terminal.inside("migrate").out
     listed = terminal.inside("runs", "--limit", "1000", "--json").json
     assert {run["id"] for run in listed} == runs.keys()
@@ -211,6 +211,7 @@ def pay_by_card(app: Any) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("* sqlite", f"{FIRST} postgres", f"{SECOND} postgres", f"{LATEST} postgres")
 def test_a_worker_finishes_stored_runs_and_resends_no_completed_effect(
     sample: Path, store: str, app: Any
 ) -> None:
