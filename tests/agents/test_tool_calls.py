@@ -369,6 +369,7 @@ async def test_a_prompt_that_changes_between_attempts_calls_no_tool_again(kind, 
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", ["pydantic-ai", "langchain"])
 async def test_no_fault_at_any_record_repeats_a_call(kind):
     scripted(kind, call("plain") + call("pay"), call("ship")).build([plain, pay, ship])

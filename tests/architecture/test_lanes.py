@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import gc
+import json
 import os
+import re
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from support import lanes
 
 ROOT = Path(__file__).parents[2]
@@ -41,21 +44,28 @@ def test_passes_at_the_second_try():
     assert len(tries) == 2
 """,
 }
+TABLE = """
+import pytest
+
+@pytest.mark.gate_runs("a-*", "b-2")
+@pytest.mark.parametrize("row", ["a-1", "a-2", "b-1", "b-2"])
+def test_table(row): ...
+"""
 
 
-def outcomes(folder: Path, *arguments: str, lane: str = "") -> set[str]:
+def outcomes(folder: Path, *arguments: str, lane: str = "", planted: dict[str, str] = PLANTED) -> set[str]:
     """Run the planted tests with the project's settings, and return what didn't skip."""
     shutil.copy(ROOT / "pyproject.toml", folder)
     for file in (
         "conftest.py",
         *(
             f"support/{name}.py"
-            for name in ("__init__", "lanes", "own_tasks", "platforms", "postgres_server")
+            for name in ("__init__", "lanes", "own_tasks", "platforms", "postgres_server", "shared_folders")
         ),
     ):
         (folder / "tests" / file).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / "tests" / file, folder / "tests" / file)
-    for file, text in PLANTED.items():
+    for file, text in planted.items():
         (folder / "tests" / file).parent.mkdir(parents=True)
         (folder / "tests" / file).write_text(text)
     done = subprocess.run(
@@ -88,6 +98,33 @@ def test_a_run_that_names_its_tests_gets_all_but_the_long_ones_and_one_try_of_ea
         "ERROR tests/web/test_planted.py",
         "FAILED test_passes_at_the_second_try",
     }
+
+
+@pytest.mark.parametrize(
+    ("options", "rows"),
+    [(["-m", "not nightly"], "a-1 a-2 b-2"), (["-m", "nightly"], "b-1"), ([], "a-1 a-2 b-1 b-2")],
+    ids=["gate", "nightly", "named"],
+)
+def test_the_gate_and_the_nightly_run_divide_a_table_and_a_named_run_gets_all_of_it(
+    tmp_path: Path, options: list[str], rows: str
+) -> None:
+    found = outcomes(tmp_path, "tests", *options, planted={"cli/test_table.py": TABLE})
+    assert found == {f"PASSED test_table[{row}]" for row in rows.split()}
+
+
+def test_a_pattern_that_names_no_case_is_an_error(tmp_path: Path) -> None:
+    renamed = TABLE.replace('"b-2"]', '"c-2"]')
+    assert outcomes(tmp_path, "tests", planted={"cli/test_table.py": renamed}) == {
+        "ERROR tests/cli/test_table.py"
+    }
+
+
+@pytest.mark.parametrize("script", ["run", "nightly"])
+def test_a_script_lists_each_of_its_steps_for_the_hosted_workflow(script: str) -> None:
+    path = ROOT / ".ci" / script
+    started = re.findall(r"\b(?:step|lane) ([\w.-]+) ", re.sub(r"#.*", "", path.read_text(encoding="utf-8")))
+    listed = json.loads(subprocess.check_output(["bash", path, "--list"]))
+    assert set(listed) == set(started) - {"environments"}
 
 
 def test_every_place_that_the_lanes_name_exists() -> None:

@@ -9,6 +9,7 @@ from benchmarks.backlog import BACKLOGS, TASKS, costs
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
+@pytest.mark.gate_runs("*-50000-sqlite", "a busy key among sleeping ones-50000-postgresql")
 @pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgres)])
 @pytest.mark.parametrize("size", [50_000, pytest.param(1_000_000, marks=pytest.mark.long)])
 @pytest.mark.parametrize("name", BACKLOGS)

@@ -2,8 +2,7 @@
 says.
 
 Plays every scenario in every form once, with real processes and real signals, through the command that people
-use. On PostgreSQL, where each takes a second, those in which an owner dies or sleeps in its effect; all of
-them are ``long``.
+use. The gate plays them on SQLite. On PostgreSQL, each takes a second.
 """
 
 from __future__ import annotations
@@ -11,12 +10,11 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Callable
-from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
+from support.shared_folders import made_once
 
 from benchmarks.failure_window.judging import counts, judge
 from benchmarks.failure_window.scenarios import CASES, Act, Case
@@ -35,29 +33,26 @@ def stores(case: Case) -> list[Any]:
     ]
 
 
-@pytest.fixture(scope="module")
-def played(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Path]:
-    """Plays what a test asks for, each once; the folder with what came of it."""
+def played(store: str, rows: tuple[str, ...]) -> Path:
+    """Return the folder with the results of these scenarios, which are played once in a run of the tests."""
 
-    @cache
-    def play(store: str, rows: tuple[str, ...]) -> Path:
-        folder = tmp_path_factory.mktemp("failure_window")
+    def play(folder: Path) -> None:
         options = ["--quick", "--store", store, "--out", str(folder), "--only", *rows]
         command = [sys.executable, "-m", "benchmarks.failure_window", *options]
         done = subprocess.run(command, check=False, cwd=ROOT, capture_output=True, text=True, timeout=280)
         assert done.returncode == 0, done.stdout + done.stderr
-        return folder
 
-    return play
+    return made_once("-".join(["failure_window", store, *rows]), play)
 
 
 @pytest.fixture
-def record(played: Callable[..., Path], store: str, case: Case, rows: tuple[str, ...]) -> dict[str, Any]:
+def record(store: str, case: Case, rows: tuple[str, ...]) -> dict[str, Any]:
     path = played(store, rows) / "runs" / store / f"{case.id}-1" / "record.json"
     found: dict[str, Any] = json.loads(path.read_text(encoding="utf-8"))
     return found
 
 
+@pytest.mark.gate_runs("sqlite-*")
 @pytest.mark.parametrize(("store", "case", "rows"), [each for case in CASES for each in stores(case)])
 @pytest.mark.timeout(600)
 @pytest.mark.paced
@@ -67,6 +62,7 @@ def test_a_scenario_comes_out_as_specified(case: Case, record: dict[str, Any]) -
     assert counts(record) == (case.resolved or case.expected)
 
 
+@pytest.mark.gate_runs("sqlite")
 @pytest.mark.parametrize(
     ("store", "rows"),
     [("sqlite", ALL), ("postgres", SOME), pytest.param("postgres", ALL, marks=pytest.mark.long)],
@@ -75,9 +71,7 @@ def test_a_scenario_comes_out_as_specified(case: Case, record: dict[str, Any]) -
 @pytest.mark.timeout(600)
 @pytest.mark.paced
 @pytest.mark.slow
-def test_the_table_and_the_aggregate_tell_what_the_records_hold(
-    played: Callable[..., Path], store: str, rows: tuple[str, ...]
-) -> None:
+def test_the_table_and_the_aggregate_tell_what_the_records_hold(store: str, rows: tuple[str, ...]) -> None:
     out = played(store, rows)
     aggregate = json.loads((out / "aggregate.json").read_text(encoding="utf-8"))[store]
     assert set(aggregate["cases"]) == {case.id for case in CASES if case.row in rows}
@@ -90,13 +84,14 @@ def test_the_table_and_the_aggregate_tell_what_the_records_hold(
 @pytest.mark.timeout(600)
 @pytest.mark.paced
 @pytest.mark.slow
-def test_a_run_is_drawn_as_svg_and_png(played: Callable[..., Path]) -> None:
+def test_a_run_is_drawn_as_svg_and_png() -> None:
     out = played("sqlite", ALL)
     for name in ("S4-resend-sqlite", "S6-keyed-sqlite"):
         assert (out / f"{name}.png").read_bytes().startswith(b"\x89PNG")
         assert "<svg" in (out / f"{name}.svg").read_text(encoding="utf-8")
 
 
+@pytest.mark.gate_runs("sqlite-*")
 @pytest.mark.parametrize(
     ("store", "case", "rows"), [each for case in CASES if case.id == "S6-keyed" for each in stores(case)]
 )

@@ -10,6 +10,7 @@ import pytest
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("sqlite")
 @pytest.mark.parametrize("store", ["sqlite", "postgres"])
 def test_each_backend_delivers_every_mail(store: str) -> None:
     command = [sys.executable, *f"-m benchmarks.outbox --mails 10 --rounds 1 --store {store}".split()]

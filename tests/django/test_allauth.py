@@ -195,6 +195,7 @@ def in_doubt(site: Site, visitors: list[Visitor], cause: str, policy: str = "") 
             yield inboxes
 
 
+@pytest.mark.gate_runs("postgres")
 def test_mail_is_delivered_once_after_an_outage(site: Site, visitors: list[Visitor]) -> None:
     request_mails(visitors)
     with site.worker():
@@ -204,6 +205,7 @@ def test_mail_is_delivered_once_after_an_outage(site: Site, visitors: list[Visit
     assert_delivered(inboxes, visitors, tries=1, copies=1)
 
 
+@pytest.mark.gate_runs("sqlite")
 def test_mail_is_delivered_once_after_a_451(site: Site, visitors: list[Visitor]) -> None:
     with mail_server(site.smtp_port, "451 Try again") as inboxes:
         request_mails(visitors)
@@ -212,6 +214,7 @@ def test_mail_is_delivered_once_after_a_451(site: Site, visitors: list[Visitor])
     assert_delivered(inboxes, visitors, tries=2, copies=1)
 
 
+@pytest.mark.gate_runs("sqlite")
 def test_a_550_fails_the_run_until_an_operator_retries_it(site: Site, visitors: list[Visitor]) -> None:
     page = (ROOT / "docs" / "outbox.md").read_text(encoding="utf-8")
 
@@ -233,6 +236,7 @@ def test_a_550_fails_the_run_until_an_operator_retries_it(site: Site, visitors: 
     assert [len(one.runs()) for one in visitors] == [0, 1, 1, 1]
 
 
+@pytest.mark.gate_runs("kill-sqlite", "lost answer-postgres")
 @pytest.mark.parametrize("cause", ["lost answer", "kill"])
 def test_a_doubt_is_held_and_shows_the_message_id(site: Site, visitors: list[Visitor], cause: str) -> None:
     with in_doubt(site, visitors, cause) as inboxes:
@@ -246,6 +250,7 @@ def test_a_doubt_is_held_and_shows_the_message_id(site: Site, visitors: list[Vis
     assert_delivered(inboxes, visitors, tries=1, copies=1)
 
 
+@pytest.mark.gate_runs("lost answer-sqlite", "kill-postgres")
 @pytest.mark.parametrize("cause", ["lost answer", "kill"])
 def test_a_doubt_gets_a_second_copy_under_resend(site: Site, visitors: list[Visitor], cause: str) -> None:
     with in_doubt(site, visitors, cause, "resend") as inboxes:

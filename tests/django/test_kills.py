@@ -35,6 +35,7 @@ def test_the_kill_of_the_page_charges_once(project: Project) -> None:
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.gate_runs("2-postgres")
 @pytest.mark.parametrize("database", ["sqlite", "postgres"])
 @pytest.mark.parametrize(
     "kills", [pytest.param(2, marks=pytest.mark.slow), pytest.param(60, marks=pytest.mark.long)]

@@ -152,7 +152,7 @@ def test_the_headline_figures_are_those_of_the_figures_page() -> None:
 
 
 def test_ci_runs_the_commands_that_the_readme_shows() -> None:
-    scripts = "".join((ROOT / ".ci" / name).read_text(encoding="utf-8") for name in ("run", "steps.sh"))
+    scripts = "".join((ROOT / ".ci" / name).read_text(encoding="utf-8") for name in ("run", "nightly"))
     hosted = (ROOT / ".github/workflows/ci.yml").read_text(encoding="utf-8")
     for marker in ("try", "test", "windows"):
         (block,) = re.findall(rf"^<!-- ci: {marker} -->\n```\w+\n([^`]+)```$", TEXTS[README], re.MULTILINE)

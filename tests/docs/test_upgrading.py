@@ -42,6 +42,7 @@ def test_a_reader_who_upgrades_and_rolls_back_sees_what_the_page_shows(tmp_path:
         pytest.fail("\n".join(found), pytrace=False)
 
 
+@pytest.mark.gate_runs(FIRST)
 @pytest.mark.parametrize("build", [FIRST, SECOND])
 def test_a_stored_sample_keeps_its_runs_and_its_format_decides_the_way_back(
     build: str, tmp_path: Path

@@ -63,6 +63,7 @@ def matrix(task: Any, down: int = 0, **options: Any) -> CrashReport:
     return crash_matrix(task, setup=setup, **options)
 
 
+@pytest.mark.gate_runs("pays-down once", "hands_over-up", "skips-down for good")
 @pytest.mark.parametrize("down", [0, 1, 100], ids=["up", "down once", "down for good"])
 @pytest.mark.parametrize("task", [pays, hands_over, skips])
 def test_a_fail_over_passes(providers: Providers, task: Any, down: int) -> None:
@@ -92,6 +93,7 @@ def test_the_fallback_gets_faults_of_its_own(providers: Providers) -> None:
     assert "destination down send:a, crash before completed send:b" in rounds
 
 
+@pytest.mark.gate_runs("down once")
 @pytest.mark.parametrize("down", [0, 1], ids=["up", "down once"])
 def test_it_would_fail_if_no_error_were_replayed(
     providers: Providers, monkeypatch: pytest.MonkeyPatch, down: int
@@ -105,6 +107,7 @@ def test_a_resend_after_the_tasks_own_error_is_reported(providers: Providers) ->
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("database", ["sqlite", "postgres"])
 def test_a_fail_over_passes_with_real_kills(
     providers: Providers, database: str, request: pytest.FixtureRequest

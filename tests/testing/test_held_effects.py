@@ -46,6 +46,7 @@ def test_a_second_request_after_a_lost_answer_is_reported() -> None:
     ]
 
 
+@pytest.mark.gate_runs("sqlite-*")
 @pytest.mark.parametrize("task", [calls, calls_a_caller])
 def test_an_inner_run_that_a_stale_owner_resumes_is_finished(task: Any, store: str) -> None:
     report = crash_matrix(task, faults=("stale owner",), store=store if "://" in store else None)

@@ -53,6 +53,7 @@ def falls_back(first: Any) -> Any:
     return task(pay)
 
 
+@pytest.mark.gate_runs("not_applied")
 @pytest.mark.parametrize("first", [send, send_final, send_by_task], ids=["not_applied", "final", "a task"])
 def test_an_order_may_wait_for_the_provider_that_refuses_its_resend(first: Any) -> None:
     report = matrix(falls_back(first), a=[ConnectionRefusedError() for _ in range(20)])

@@ -97,6 +97,7 @@ def a_year_in_a_thread(order: str) -> list[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_the_waits_of_a_sync_task_pass_the_crash_matrix() -> None:
     signals = {paid.key("A"): 7}
     report = crash_matrix(a_year_in_a_thread, "A", faults=("crash",), signals=signals)
@@ -111,6 +112,7 @@ async def naps(order: str) -> str:
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("known rows")
 @pytest.mark.parametrize("decided_on", ["known rows", "loaded rows"])
 def test_waits_pass_the_crash_matrix_on_postgresql(
     postgres_database: str, monkeypatch: pytest.MonkeyPatch, decided_on: str

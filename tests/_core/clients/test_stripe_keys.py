@@ -313,6 +313,7 @@ def test_kills_make_one_refund(store: str, server: StripeServer) -> None:
 
 @pytest.mark.history
 @pytest.mark.slow
+@pytest.mark.gate_runs("sqlite-*")
 @pytest.mark.parametrize(
     "steps", ["earlier:after", "today:before earlier:after", "earlier:after today:before"]
 )

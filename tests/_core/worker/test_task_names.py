@@ -69,6 +69,7 @@ def start(project: Path, folder: str, command: list[str], more: list[str]) -> st
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("a folder-python app/tasks.py", "a package-a spawned process")
 @pytest.mark.parametrize("first", WAYS)
 async def test_however_the_file_is_started(project: Path, first: str) -> None:
     ways = [WAYS[first], *(WAYS[way] for way in WAYS if way != first)]

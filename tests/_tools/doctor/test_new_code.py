@@ -163,6 +163,7 @@ def test_each_change_is_reported_or_passes(tmp_path: Path, shop_store: str, row:
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("sqlite")
 def test_a_moved_module_gets_its_aliases_and_the_store_stays_as_it_is(tmp_path: Path, store: str) -> None:
     terminal = filled(tmp_path, store)
     (tmp_path / "sales.py").write_text(SHOP)

@@ -182,6 +182,7 @@ def test_only_served_tasks_are_entries_which_postgresql_matches_to_wake_a_worker
 
 @pytest.mark.slow
 @pytest.mark.framework
+@pytest.mark.gate_runs("sqlite")
 async def test_commands_without_the_code_and_the_page_say_it(
     log: EffectLog, store: str, tmp_path: Path
 ) -> None:
@@ -217,6 +218,7 @@ async def test_commands_without_the_code_and_the_page_say_it(
 
 
 @pytest.mark.history
+@pytest.mark.gate_runs("sqlite-*")
 @pytest.mark.parametrize("build", [SECOND, THIRD])
 async def test_earlier_builds_see_which_tasks_are_served(
     log: EffectLog, store: str, tmp_path: Path, build: str

@@ -62,6 +62,7 @@ class Desk:
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("postgres-4")
 @pytest.mark.parametrize("count", [4, pytest.param(150, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
 def test_the_bank_was_down_from_ten_to_eleven(each_store: str, tmp_path: Path, count: int) -> None:
     with open_bank() as bank:
@@ -102,6 +103,7 @@ def test_the_bank_was_down_from_ten_to_eleven(each_store: str, tmp_path: Path, c
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("sqlite-while they wait", "postgres-while the bank is asked")
 @pytest.mark.parametrize("moment", ["while they wait", "while the bank is asked"])
 def test_a_worker_is_killed_in_the_middle_of_it(each_store: str, tmp_path: Path, moment: str) -> None:
     with open_bank() as bank:

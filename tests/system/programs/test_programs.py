@@ -90,6 +90,7 @@ def execute(tmp_path: Path):
     return execute
 
 
+@pytest.mark.gate_runs("*-sqlite-0:50", "*-sqlite-140:200", "*-postgres-200:215")
 @pytest.mark.parametrize(("mode", "store", "seeds"), PINNED + NIGHTLY)
 def test_no_program_pays_twice_unannounced_or_hangs(execute, mode: Mode, store: str, seeds: str) -> None:
     report = execute(seeds, f"--mode={mode}", f"--store={store}")
@@ -114,6 +115,7 @@ def test_each_known_shape_is_prevented_or_announced(execute, mode: Mode) -> None
         assert verdict in allowed.get(shape, [noticed]), story
 
 
+@pytest.mark.gate_runs("no-divergence-check", "no-replay-of-results")
 @pytest.mark.parametrize("sabotage", SABOTAGES)
 def test_the_oracle_notices_a_broken_product(execute, sabotage: str) -> None:
     seed, mode, expected = NOTICED[sabotage]
@@ -121,6 +123,7 @@ def test_the_oracle_notices_a_broken_product(execute, sabotage: str) -> None:
     assert verdict == expected, story
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("mode", [Mode.WARN, Mode.REJECT])
 def test_the_same_programs_pass_without_sabotage(execute, mode: Mode) -> None:
     seeds = [seed for seed, its_mode, _ in NOTICED.values() if its_mode is mode]
@@ -132,6 +135,7 @@ def is_sequential(program: Program) -> bool:
     return program.executed_by != "two callers" and not any(find(program, Gather | Enqueue))
 
 
+@pytest.mark.gate_runs("*-sqlite-*")
 @pytest.mark.parametrize(("mode", "store", "seeds"), LENT_PINNED)
 def test_changing_values_cause_no_second_way(execute, mode: Mode, store: str, seeds: range) -> None:
     chosen = [str(seed) for seed in seeds if is_sequential(draw_lending(seed))]
@@ -142,12 +146,14 @@ def test_changing_values_cause_no_second_way(execute, mode: Mode, store: str, se
     assert len(blocked) <= len(report) / 5, "\n".join(blocked)
 
 
+@pytest.mark.gate_runs("warn")
 @pytest.mark.parametrize("mode", [Mode.WARN, Mode.REJECT])
 def test_some_call_finishes_each_known_shape_with_lent_values(execute, mode: Mode) -> None:
     for verdict, story in execute(*LENT_SHAPES, f"--mode={mode}").values():
         assert verdict in (Verdict.RIGHT, Verdict.STOPPED), story
 
 
+@pytest.mark.gate_runs("*-sqlite")
 @pytest.mark.parametrize(
     ("sabotage", "store"),
     [*((name, "sqlite") for name in LENT_SABOTAGES), ("lent-values-are-stored", "postgres")],
@@ -158,6 +164,7 @@ def test_the_oracle_notices_broken_lending(execute, sabotage: str, store: str) -
         assert verdict == expected[shape], story
 
 
+@pytest.mark.nightly
 def test_shrinking_keeps_the_verdict_and_drops_the_rest(execute, capfd: pytest.CaptureFixture[str]) -> None:
     execute("refund-by-tasks", "--shrink")
     printed = capfd.readouterr().out

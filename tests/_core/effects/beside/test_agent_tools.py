@@ -139,6 +139,7 @@ AGENTS = {
 }
 
 
+@pytest.mark.gate_runs("sqlite-*")
 @pytest.mark.parametrize("which", AGENTS)
 async def test_three_concurrent_tools_each_send_one_request(log: EffectLog, asked: Asked, which: str) -> None:
     answer = keep_back("mail ann")
@@ -171,6 +172,7 @@ async def test_an_error_in_one_tool_does_not_resend_another_tools_request(log: E
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("LangGraph")
 @pytest.mark.parametrize("which", AGENTS)
 async def test_three_concurrent_tools_pass_the_crash_matrix(which: str) -> None:
     report = await run_matrix(AGENTS[which], CALLS, faults=("crash",))

@@ -25,6 +25,7 @@ def tests_store(request: pytest.FixtureRequest) -> str | None:
     return None if request.param == "sqlite" else str(request.getfixturevalue("postgres_database"))
 
 
+@pytest.mark.gate_runs("sqlite-task group", "sqlite-pool")
 @pytest.mark.parametrize("way", WAYS)
 async def test_a_request_and_a_concurrent_question_pass_the_crash_matrix(
     tests_store: str | None, way: str
@@ -42,6 +43,7 @@ async def test_a_request_and_a_concurrent_question_pass_the_crash_matrix(
     assert {result.state for result in report.results} == {"succeeded"}
 
 
+@pytest.mark.gate_runs("sqlite-task group")
 @pytest.mark.parametrize("way", ["task group", "pool"])
 async def test_two_concurrent_questions_pass_the_crash_matrix(tests_store: str | None, way: str) -> None:
     task, *arguments = makes(way, "pay ann", "pay bob")
@@ -50,6 +52,7 @@ async def test_two_concurrent_questions_pass_the_crash_matrix(tests_store: str |
     assert {result.state for result in report.results} == {"succeeded"}
 
 
+@pytest.mark.gate_runs("sqlite-gather")
 @pytest.mark.parametrize("way", ["gather", "pool"])
 async def test_a_doubt_after_a_crash_blocks_no_concurrent_effect(tests_store: str | None, way: str) -> None:
     """A crash in the middle of a payment under ``hold`` leaves a person two things to decide."""
@@ -63,6 +66,7 @@ async def test_a_doubt_after_a_crash_blocks_no_concurrent_effect(tests_store: st
     assert held.effects["pay:bob"].accepted == 1, "nor an approved payment"
 
 
+@pytest.mark.nightly
 async def test_a_request_and_a_concurrent_question_survive_real_kills() -> None:
     task, *arguments = makes("task group", "mail ann", "pay bob")
     report = await run_matrix(task, *arguments, faults=CRASH, kill=True)

@@ -282,6 +282,7 @@ async def ended(run: Run[Any]) -> str:
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("sqlite-0", "postgres-1")
 @pytest.mark.parametrize("seed", range(3))
 async def test_each_effect_is_sent_exactly_once_in_random_interleavings(log: EffectLog, seed: int) -> None:
     chance.seed(seed)

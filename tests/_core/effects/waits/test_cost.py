@@ -58,6 +58,7 @@ async def parked(log: EffectLog, count: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("sqlite")
 async def test_two_thousand_parked_runs_leak_no_attempts_or_asyncio_tasks(log: EffectLog) -> None:
     async with log.worker(concurrency=50) as worker:
         runs = await log.enqueue_many(waits, [(number,) for number in range(2000)])

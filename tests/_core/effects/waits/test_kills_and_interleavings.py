@@ -55,6 +55,7 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[int], str
 
 @pytest.mark.slow
 @pytest.mark.paced
+@pytest.mark.gate_runs("sqlite-SIGSTOP", "postgres-SIGKILL")
 @pytest.mark.parametrize("number", [signals.SIGKILL, signals.SIGSTOP], ids=lambda number: number.name)
 async def test_the_next_worker_resumes_the_same_wait_after_a_kill_or_sigstop(
     place: Callable[[int], str], tmp_path: Path, number: signals.Signals

@@ -84,6 +84,7 @@ async def check(crew: Crew) -> None:
 
 @pytest.mark.slow
 @pytest.mark.paced
+@pytest.mark.gate_runs("postgres")
 async def test_all_together_keep_to_it_through_a_standstill_and_a_kill_of_all(crew: Crew) -> None:
     await fill(crew.store, 400)
     crew.start()
@@ -100,6 +101,7 @@ async def test_all_together_keep_to_it_through_a_standstill_and_a_kill_of_all(cr
 
 @pytest.mark.slow
 @pytest.mark.paced
+@pytest.mark.gate_runs("sqlite-200")
 @pytest.mark.parametrize("doubts", [200, pytest.param(1000, marks=pytest.mark.long)])
 async def test_doubts_are_not_all_resent_at_once(
     crew: Crew, monkeypatch: pytest.MonkeyPatch, doubts: int

@@ -51,6 +51,7 @@ async def test_a_kill_around_a_tick_leaves_both_or_neither(tmp_path: Path, point
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("postgres")
 async def test_twenty_workers_make_one_run_a_tick(store: str) -> None:
     found = await _work(store, [(1, 5), (1, 5), (1, 5), (1, 5)])
     assert len(found) >= 2

@@ -49,6 +49,7 @@ async def test_each_batch_of_a_run_is_one_round_trip(store: PostgresStore) -> No
 
 @pytest.mark.slow
 @pytest.mark.timeout(180)
+@pytest.mark.gate_runs("thread")
 async def test_every_guarantee_is_given_where_nothing_is_known(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -26,6 +26,7 @@ def mutants() -> dict[str, Mutant]:
     return mutants_named([*PLANTED, *AGAINST_UNDO])
 
 
+@pytest.mark.gate_runs("*0")
 @pytest.mark.parametrize(("name", "scope"), PLANTED.items(), ids=range(len(PLANTED)))
 def test_a_planted_fault_is_caught(name: str, scope: str, mutants: dict[str, Mutant]) -> None:
     assert name in mutants, "the code has changed: plant this fault anew, or take it out"
@@ -36,6 +37,7 @@ def test_a_planted_fault_is_caught(name: str, scope: str, mutants: dict[str, Mut
     print(f"{name}: {mutants[name].change}\n{caught.promise}:\n  " + "\n  ".join(caught.trace))
 
 
+@pytest.mark.gate_runs("*0")
 @pytest.mark.parametrize("name", AGAINST_UNDO, ids=range(len(AGAINST_UNDO)))
 def test_each_promise_about_undo_can_fail(name: str, mutants: dict[str, Mutant]) -> None:
     assert name in mutants, "the code has changed: plant this fault anew, or take it out"
