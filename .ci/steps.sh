@@ -1,4 +1,4 @@
-# What .ci/run and .ci/nightly share: their tools, their environments, and the report of their steps.
+# What .ci/run, .ci/nightly and .ci/local share: their tools, their environments, and the report of their steps.
 # shellcheck shell=bash
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -11,10 +11,15 @@ trap 'rm -rf "$work"' EXIT
 PATH=$PATH:$work/uv/bin:$work/usr/bin
 touch "$work/report"
 
+in_gate="not long and not nightly"
+explorer=tests/store/rules/exploration/test_invariants.py
+
 # choose STEPS [NAME...]: run only the named ones of a script's steps, or all of them if none is named.
+# With --list, print the steps as JSON for the hosted workflow, and exit.
 choose() {
     local name
     chosen=$1
+    [ "${2-}" != --list ] || { echo "[\"${1// /\", \"}\"]"; exit; }
     for name in "${@:2}"; do
         is_chosen "$name" || { echo "there is no step '$name': choose from ${1// /, }" >&2; exit 2; }
     done
@@ -46,8 +51,8 @@ report() {
     ! grep -q FAILED "$work/report"
 }
 
-# use_pins: from here on, no new release of a package changes what is installed. The date holds for the steps
-# that choose other versions than the pinned ones.
+# use_pins: from here on, no new release of a package changes what is installed. The date holds for the step
+# that chooses the oldest versions.
 pins=()
 use_pins() {
     pins=(--constraint "$PWD/.ci/constraints.txt")
@@ -60,7 +65,7 @@ install_uv() {
     python3 -m pip --python "$work/uv/bin/python" install --quiet ${pins[@]+"${pins[@]}"} uv # macOS's bash needs the "+".
 }
 
-# from_debian [PACKAGE...]: install these, and apt's lists if it has none. Without root, do that yourself.
+# from_debian PACKAGE...: install these, and apt's lists if it has none. Without root, do that yourself.
 from_debian() {
     local package missing=()
     command -v apt-get >/dev/null || return 0
@@ -90,9 +95,17 @@ from_conda() {
 
 # environment NAME PYTHON [OPTION OF UV]: conda-forge's Pythons are optimised, and pyenv's take half as long again.
 environment() {
+    [ ! -d "$work/$1" ] || return 0
     from_conda "python-$2" "python=$2"
     uv venv --quiet --python "$work/python-$2/bin/python" "$work/$1"
     uv pip install --quiet --python "$work/$1" "${@:3}" -e ".[dev]"
+}
+
+# lint_python ENVIRONMENT_FOLDER
+lint_python() {
+    "$1/bin/ruff" check .
+    "$1/bin/ruff" format --check .
+    nice -n 19 "$1/bin/mypy"
 }
 
 # lane NAME ENVIRONMENT MARKERS ARGUMENTS...: a run of pytest, in which an unlisted skip fails.
@@ -110,25 +123,4 @@ enter_sdist() {
     uv build --quiet --sdist --out-dir "$work/$1"
     tar -xf "$work/$1"/*.tar.gz -C "$work/$1" --strip-components=1
     cd "$work/$1"
-}
-
-# windows_readme [TESTS...]: README's commands for Windows, with a real python.exe under Wine. Its pytest runs
-# the core among these tests, or all of it.
-windows_readme() {
-    local command
-    command -v /usr/lib/wine/wine64 >/dev/null ||
-        DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends wine64 >/dev/null
-    enter_sdist windows
-    export EFFECTLOG_TEST_LANE=windows
-    while read -r command; do
-        echo "> $command" && echo "$command" >command.bat
-        PYTEST_ADDOPTS="-q -m core $*" .ci/wine "$work/wine" cmd /q /c command.bat
-    done <<<"$(command_after windows)"
-    uv pip install --quiet --python-platform windows --python-version 3.11 --only-binary :all: "${pins[@]}" \
-        --target .venv/Lib/site-packages --requirements pyproject.toml --extra ui --extra postgres httpx
-}
-
-# under_wine MARKERS ARGUMENTS...: a further run of pytest after windows_readme, without PostgreSQL.
-under_wine() {
-    .ci/wine "$work/wine" .venv/Scripts/python.exe -m pytest -q -m "($1) and not postgres" "${@:2}"
 }

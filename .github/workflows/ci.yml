@@ -12,9 +12,32 @@ permissions:
   contents: read
 
 jobs:
-  test:
+  # The script names its own steps, and each of them becomes a job.
+  plan:
     runs-on: ubuntu-latest
-    timeout-minutes: 360
+    outputs:
+      script: ${{ steps.list.outputs.script }}
+      steps: ${{ steps.list.outputs.steps }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - id: list
+        env:
+          SCRIPT: ${{ github.event_name == 'schedule' && '.ci/nightly' || '.ci/run' }}
+        run: |
+          steps=$("$SCRIPT" --list)
+          printf 'script=%s\nsteps=%s\n' "$SCRIPT" "$steps" >>"$GITHUB_OUTPUT"
+
+  test:
+    name: ${{ matrix.step }}
+    needs: plan
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        step: ${{ fromJSON(needs.plan.outputs.steps) }}
     container:
       image: python:3.11-bookworm
       # Tests mount a small disk, make network namespaces, kill parents, and keep their stores in memory.
@@ -28,10 +51,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - if: github.event_name != 'schedule'
-        run: .ci/run
-      - if: github.event_name == 'schedule'
-        run: .ci/nightly
+      - run: ${{ needs.plan.outputs.script }} ${{ matrix.step }}
 
   # README's commands on the real systems. A test keeps these lines equal to the README's.
   macos:
