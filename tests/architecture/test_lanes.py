@@ -112,6 +112,23 @@ def test_the_gate_and_the_nightly_run_divide_a_table_and_a_named_run_gets_all_of
     assert found == {f"PASSED test_table[{row}]" for row in rows.split()}
 
 
+def test_the_gate_samples_only_the_repeats_on_postgres_of_code_that_both_stores_share(tmp_path: Path) -> None:
+    table = """
+import pytest
+
+@pytest.mark.parametrize("row", range(6))
+@pytest.mark.parametrize("store", ["sqlite", "postgres"])
+def test_{0}_on_both(store, row): ...
+
+@pytest.mark.parametrize("row", range(2))
+@pytest.mark.parametrize("store", ["postgres"])
+def test_{0}_on_one(store, row): ...
+"""
+    planted = {f"{folder}/test_table.py": table.format(folder) for folder in ("cli", "store")}
+    found = outcomes(tmp_path, "tests", "-m", "nightly", planted=planted)
+    assert found == {f"PASSED test_cli_on_both[postgres-{row}]" for row in (1, 2, 3, 4)}
+
+
 def test_a_pattern_that_names_no_case_is_an_error(tmp_path: Path) -> None:
     renamed = TABLE.replace('"b-2"]', '"c-2"]')
     assert outcomes(tmp_path, "tests", planted={"cli/test_table.py": renamed}) == {
@@ -128,7 +145,7 @@ def test_a_script_lists_each_of_its_steps_for_the_hosted_workflow(script: str) -
 
 
 def test_every_place_that_the_lanes_name_exists() -> None:
-    places = " ".join([lanes.CORE, *lanes.NEEDED_IN.values()]).split()
+    places = " ".join([lanes.CORE, lanes.SAMPLED_ON_POSTGRES, *lanes.NEEDED_IN.values()]).split()
     assert [place for place in places if not lanes.found_at(place)] == []
 
 

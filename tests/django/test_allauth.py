@@ -236,7 +236,7 @@ def test_a_550_fails_the_run_until_an_operator_retries_it(site: Site, visitors: 
     assert [len(one.runs()) for one in visitors] == [0, 1, 1, 1]
 
 
-@pytest.mark.gate_runs("kill-sqlite", "lost answer-postgres")
+@pytest.mark.gate_runs("lost answer-sqlite")
 @pytest.mark.parametrize("cause", ["lost answer", "kill"])
 def test_a_doubt_is_held_and_shows_the_message_id(site: Site, visitors: list[Visitor], cause: str) -> None:
     with in_doubt(site, visitors, cause) as inboxes:
@@ -250,7 +250,7 @@ def test_a_doubt_is_held_and_shows_the_message_id(site: Site, visitors: list[Vis
     assert_delivered(inboxes, visitors, tries=1, copies=1)
 
 
-@pytest.mark.gate_runs("lost answer-sqlite", "kill-postgres")
+@pytest.mark.gate_runs("kill-postgres")
 @pytest.mark.parametrize("cause", ["lost answer", "kill"])
 def test_a_doubt_gets_a_second_copy_under_resend(site: Site, visitors: list[Visitor], cause: str) -> None:
     with in_doubt(site, visitors, cause, "resend") as inboxes:

@@ -60,7 +60,11 @@ async def cut_off(page: Page) -> list[str]:
 
 
 @pytest.mark.browser
-async def test_the_site_builds_and_is_searched_without_other_hosts(tmp_path: Path, address: str) -> None:
+@pytest.mark.gate_runs("some pages")
+@pytest.mark.parametrize("stride", [10, 1], ids=["some pages", "all pages"])
+async def test_the_site_builds_and_is_searched_without_other_hosts(
+    tmp_path: Path, address: str, stride: int
+) -> None:
     """One test, because the build takes most of the time. The site lies below a path, as on most hosts."""
     done = build(ROOT, tmp_path / "site")
     assert done.returncode == 0, done.stderr
@@ -87,7 +91,7 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(tmp_path: Pat
         assert "@durable_task" in await page.evaluate("navigator.clipboard.readText()")
         sidebar = await page.locator(".sidebar-tree a").evaluate_all("links => links.map(a => a.href)")
         assert sorted(sidebar) == [site + name for name in PAGES]
-        for url in sidebar:
+        for url in sidebar[::stride]:
             await page.goto(url)
             complaints += await cut_off(page)
         for name in ("index.html", "docs/http.html"):

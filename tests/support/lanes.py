@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from fnmatch import fnmatch, fnmatchcase
 from functools import cache
 from pathlib import Path
@@ -57,6 +57,12 @@ NEEDED_IN = {
 NEEDED_BY_FIXTURE = {"postgres_url": "postgres", "browser": "browser"}
 ON_POSTGRES = re.compile("postgres|asyncpg|psycopg")
 """In the name of a case. Such a case asks for its server only while it is set up."""
+POSTGRES_CASE = re.compile(r"\bpostgres(ql)?\b")
+SAMPLED_ON_POSTGRES = """
+    cli ui web _tools system/test_ordinary_day.py _core/attempt _core/clients _core/decorators _core/keys
+    _core/effects/test_*.py _core/effects/beside _core/effects/doubt _core/effects/waits _core/features
+"""
+"""These test code that is the same for both stores. The gate runs a fifth of their cases on PostgreSQL."""
 NEEDS = {"postgres", "framework", "browser", "history", "slow", "long", "nightly", "timed", "paced"}
 SLOW_TIME_LIMIT = 600
 """Seconds. Beside tests that each start several workers, a test that computes takes seven times as long."""
@@ -112,21 +118,46 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return None if wanted else True
 
 
+def outside_of_named_cases(cases: list[pytest.Function]) -> Iterator[pytest.Function]:
+    """Yield the cases of one test that its marker ``gate_runs`` doesn't name."""
+    patterns = cases[0].get_closest_marker("gate_runs").args
+    ids = [case.callspec.id for case in cases]
+    for pattern in patterns:
+        if not any(fnmatchcase(one, pattern) for one in ids):  # Else a renamed case would leave the gate.
+            pytest.fail(f"{cases[0].originalname} has no case {pattern!r}: it has {ids}", pytrace=False)
+    for one, case in zip(ids, cases, strict=True):
+        if not any(fnmatchcase(one, pattern) for pattern in patterns):
+            yield case
+
+
+def outside_of_postgres_sample(tests: list[pytest.Function]) -> Iterator[pytest.Function]:
+    """Of one file's cases that repeat an SQLite case on PostgreSQL, yield all but the first of every five."""
+    names = {test.name for test in tests}
+    repeats = [
+        test
+        for test in tests
+        if (twin := POSTGRES_CASE.sub("sqlite", test.name)) != test.name
+        and twin in names
+        and not any(map(test.get_closest_marker, ("gate_runs", "long", "timed")))
+    ]
+    yield from (test for number, test in enumerate(repeats) if number % 5)
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_pycollect_makeitem() -> Generator[None, object, object]:
-    """Mark the cases of a table as ``nightly``, except those that its marker ``gate_runs`` names."""
     cases = yield
-    if isinstance(cases, list) and cases and (marker := cases[0].get_closest_marker("gate_runs")):
-        ids = {case.callspec.id: case for case in cases}
-        for pattern in marker.args:
-            if not any(fnmatchcase(one, pattern) for one in ids):  # A renamed case would leave the gate.
-                pytest.fail(
-                    f"{cases[0].originalname} has no case {pattern!r}: it has {[*ids]}", pytrace=False
-                )
-        for one, case in ids.items():
-            if not any(fnmatchcase(one, pattern) for pattern in marker.args):
-                case.add_marker("nightly")
+    if isinstance(cases, list) and cases and cases[0].get_closest_marker("gate_runs"):
+        for case in outside_of_named_cases(cases):
+            case.add_marker("nightly")
     return cases
+
+
+def pytest_collectreport(report: pytest.CollectReport) -> None:
+    """A report has all tests of a file in their order, so the sample is the same in each run."""
+    tests = [one for one in report.result if isinstance(one, pytest.Function)]
+    if tests and lies_in(tests[0].path, SAMPLED_ON_POSTGRES):
+        for test in outside_of_postgres_sample(tests):
+            test.add_marker("nightly")
 
 
 @pytest.hookimpl(tryfirst=True)  # Before pytest chooses by the markers.

@@ -30,7 +30,8 @@ from urllib.parse import urlsplit, urlunsplit
 import pytest
 
 from effectlog import EffectLog
-from support.shared_folders import made_once
+
+from .shared_folders import made_once  # The benchmarks import this module as tests.support.postgres_server.
 
 _OTHER_SERVER = "EFFECTLOG_TEST_POSTGRES"
 _OTHER_PROGRAMS = "EFFECTLOG_TEST_POSTGRES_PROGRAMS"

@@ -283,7 +283,6 @@ async def lived(day: Day, world: World, function: Any, *, is_async: bool) -> tup
     return ", ".join(calls), got
 
 
-@pytest.mark.gate_runs("sqlite-*", "postgres-*-caller-def")
 @pytest.mark.parametrize("is_async", [False, True], ids=["def", "async def"])
 @pytest.mark.parametrize("retry", ["caller", "default"])
 @pytest.mark.parametrize("name", DAYS)

@@ -142,7 +142,6 @@ with EffectLog(store, lease=1.0) as log:
 
 
 @pytest.mark.slow
-@pytest.mark.gate_runs("sqlite-*")
 @pytest.mark.parametrize(("dies", "requests"), [("afterwards", 1), ("in the request", 2)])
 def test_a_killed_run_keeps_its_operation_under_a_new_key(
     tmp_path: Path, store: str, dies: str, requests: int

@@ -175,7 +175,6 @@ async def test_the_warning_precedes_the_request_and_names_both_effects(
     assert 'on_divergence="hold"' in text
 
 
-@pytest.mark.gate_runs("sqlite-*", "postgres-fail-over-*")
 @pytest.mark.parametrize(("verb", "applied"), [("approve", ["old", "new"]), ("reject", ["old"])])
 @pytest.mark.parametrize("shape", SHAPES)
 async def test_only_an_approval_sends_the_request(
@@ -430,7 +429,6 @@ async def test_each_kind_of_step_warns(log: EffectLog, alarms: list[Any], start:
     assert text.index("new'") < text.index("although") < text.index("old'")
 
 
-@pytest.mark.gate_runs("sqlite-*", "postgres-effect-*")
 @pytest.mark.parametrize("verb", ["approve", "reject"])
 async def test_no_handler_swallows_the_hold_of_any_step(log: EffectLog, start: Any, verb: str) -> None:
     def pay() -> str:
@@ -449,7 +447,6 @@ async def test_no_handler_swallows_the_hold_of_any_step(log: EffectLog, start: A
     assert (await log.run(pays), await started(log)) == expected
 
 
-@pytest.mark.gate_runs("sqlite-*", "postgres-*-True")
 @pytest.mark.parametrize("by_another", [False, True])
 async def test_a_replayed_step_is_not_a_divergence(log: EffectLog, start: Any, by_another: bool) -> None:
     if by_another:

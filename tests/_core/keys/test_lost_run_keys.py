@@ -91,7 +91,6 @@ RELEASES: dict[str, tuple[dict[str, Any], dict[str, Any], str]] = {
 }
 
 
-@pytest.mark.gate_runs("sqlite-*", "postgres-renamed")
 @pytest.mark.parametrize("case", RELEASES)
 async def test_doctor_and_the_first_call_report_lost_keys(store: str, recwarn: Any, case: str) -> None:
     before, after, problem = RELEASES[case]

@@ -116,7 +116,7 @@ def shop(request: pytest.FixtureRequest, not_yet_made: str, tmp_path: Path) -> I
 
 
 @pytest.mark.slow
-@pytest.mark.gate_runs(f"{SECOND}-sqlite", f"{LATEST}-postgres")
+@pytest.mark.gate_runs(f"{LATEST}-postgres")
 def test_each_payment_is_made_once_whoever_is_killed_stopped_or_taken_back(shop: Shop) -> None:
     shop.open(EARLIER)
     shop.take_orders()

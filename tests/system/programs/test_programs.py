@@ -90,7 +90,7 @@ def execute(tmp_path: Path):
     return execute
 
 
-@pytest.mark.gate_runs("*-sqlite-0:50", "*-sqlite-140:200", "*-postgres-200:215")
+@pytest.mark.gate_runs("*-sqlite-140:200", "*-postgres-200:215")
 @pytest.mark.parametrize(("mode", "store", "seeds"), PINNED + NIGHTLY)
 def test_no_program_pays_twice_unannounced_or_hangs(execute, mode: Mode, store: str, seeds: str) -> None:
     report = execute(seeds, f"--mode={mode}", f"--store={store}")
@@ -153,7 +153,7 @@ def test_some_call_finishes_each_known_shape_with_lent_values(execute, mode: Mod
         assert verdict in (Verdict.RIGHT, Verdict.STOPPED), story
 
 
-@pytest.mark.gate_runs("*-sqlite")
+@pytest.mark.gate_runs("other-values-only-warn-sqlite")
 @pytest.mark.parametrize(
     ("sabotage", "store"),
     [*((name, "sqlite") for name in LENT_SABOTAGES), ("lent-values-are-stored", "postgres")],

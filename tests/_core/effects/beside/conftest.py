@@ -39,4 +39,3 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
                 item.add_marker(pytest.mark.long)
         elif way not in (None, "task group", "pool"):
             item.add_marker(pytest.mark.slow)
-            item.add_marker(pytest.mark.nightly)

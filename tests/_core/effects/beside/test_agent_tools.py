@@ -139,7 +139,6 @@ AGENTS = {
 }
 
 
-@pytest.mark.gate_runs("sqlite-*")
 @pytest.mark.parametrize("which", AGENTS)
 async def test_three_concurrent_tools_each_send_one_request(log: EffectLog, asked: Asked, which: str) -> None:
     answer = keep_back("mail ann")

@@ -137,7 +137,6 @@ async def settle(log: EffectLog, run: Run[Any], first: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.gate_runs("sqlite-*", "postgres-shield-*")
 @pytest.mark.parametrize("beside", [False, True], ids=["alone", "beside a request"])
 @pytest.mark.parametrize("first", FIRST)
 @pytest.mark.parametrize("limit", LIMITS)

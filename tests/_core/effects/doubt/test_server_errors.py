@@ -97,7 +97,6 @@ def counts(bank: CountingDestination) -> tuple[int, int]:
     return len(bank.requests()), len(bank.effects())
 
 
-@pytest.mark.gate_runs("sqlite-*", "postgres-*-503")
 @pytest.mark.parametrize("status", [500, 502, 503, 504])
 @pytest.mark.parametrize("how", ["run", "effect"])
 async def test_a_5xx_holds_the_run_if_the_destination_then_forgets_the_key(

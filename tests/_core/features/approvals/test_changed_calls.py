@@ -157,7 +157,6 @@ DEPLOYED: dict[str, tuple[dict[str, Any], str | None]] = {
 }
 
 
-@pytest.mark.gate_runs("sqlite-*", "postgres-another amount", "postgres-the same")
 @pytest.mark.parametrize("deployed", DEPLOYED)
 async def test_another_release_sends_what_was_approved_or_nothing(
     log: EffectLog, asked: Asked, deployed: str

@@ -86,7 +86,6 @@ async def test_an_approval_given_while_everybody_is_dead_is_used_by_who_comes_ne
     assert len(bank.effects()) == len(record.questions) == 1
 
 
-@pytest.mark.gate_runs("sqlite-*", "postgres-after started*")
 @pytest.mark.parametrize(
     ("point", "requests"),
     [

@@ -358,7 +358,6 @@ async def test_a_failure_is_a_warning_for_a_caller_and_an_error_in_a_worker(
     assert levels == [logging.WARNING, logging.ERROR]
 
 
-@pytest.mark.gate_runs("sqlite-*", "postgres-*-plain")
 @pytest.mark.parametrize("how", [*CALLS, "in a task"])
 @pytest.mark.parametrize(
     ("options", "error", "curable"),
