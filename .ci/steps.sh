@@ -97,7 +97,7 @@ from_conda() {
 environment() {
     [ ! -d "$work/$1" ] || return 0
     from_conda "python-$2" "python=$2"
-    uv venv --quiet --python "$work/python-$2/bin/python" "$work/$1"
+    uv venv --quiet --seed --python "$work/python-$2/bin/python" "$work/$1" # Tests of old builds call pip.
     uv pip install --quiet --python "$work/$1" "${@:3}" -e ".[dev]"
 }
 
