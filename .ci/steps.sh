@@ -1,4 +1,4 @@
-# What .ci/run, .ci/nightly and .ci/local share: their tools, their environments, and the report of their steps.
+# What the scripts in .ci share: their tools, their environments, and the report of their steps.
 # shellcheck shell=bash
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."

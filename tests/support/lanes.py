@@ -70,7 +70,7 @@ SLOW_TIME_LIMIT = 600
 LISTED_SKIPS = {
     "eager tasks came with Python 3.12": "*",
     "tasks begin eagerly since Python 3.12": "*",
-    "threads can inherit a context since Python 3.14": "suite repeats 3.12 3.13",
+    "threads can inherit a context since Python 3.14": "suite 3.12 3.13",
     "a sync agent can't call an async tool": "*",
     "Windows": "windows",
     "only Linux ": "windows macos",
