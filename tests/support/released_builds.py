@@ -34,9 +34,9 @@ _AIOSQLITE = "0.22.1"
 """What the first two builds work with: they reach into its connections."""
 
 
-def unpack(commit: str, folder: Path, *paths: str) -> None:
-    """Write these files and folders of the commit into the folder. Skips the test in a clone without it."""
-    done = subprocess.run(["git", "archive", commit, *paths], cwd=ROOT, capture_output=True, check=False)
+def unpack(commit: str, folder: Path, path: str) -> None:
+    """Write this file or folder of the commit into the folder. Skips the test in a clone without it."""
+    done = subprocess.run(["git", "archive", commit, path], cwd=ROOT, capture_output=True, check=False)
     if done.returncode:
         said = done.stderr.decode().strip()
         fetch = f"git fetch --depth=1 origin {_WHOLE_NAMES.get(commit, commit)}"
