@@ -20,7 +20,7 @@ from effectlog.destinations import SMTP
 
 
 # Ignoring `to` lets a corrected address follow a refusal. SMTP can't recognise a repeat, so a doubt is held.
-@durable_task(key="receipt:{order}", retry="caller", ignore=["to"])
+@durable_task(key="receipt:{order}", ignore=["to"])
 @effect(key="mail", destination=SMTP, in_doubt="hold", not_applied=NOT_SENT, final=REFUSED_SMTP)
 def send_receipt(order: str, to: str) -> None:
     message = EmailMessage()

@@ -20,7 +20,7 @@ from effectlog.destinations import STRIPE
 
 # STRIPE gives the SDK a stable idempotency key, and makes a decline final for that card.
 # Ignoring `card` keeps it out of the store, and lets another card follow a decline.
-@durable_task(key="order:{order}", retry="caller", ignore=["card"])
+@durable_task(key="order:{order}", ignore=["card"])
 @effect(key="charge", destination=STRIPE, in_doubt="resend")
 def pay(order: str, cents: int, card: str) -> str:
     intent = stripe.PaymentIntent.create(

@@ -1,11 +1,13 @@
 """Recognises the exceptions by which a program or a person at a debugger says "stop".
 
 A worker treats them as any other error. A caller that executes its own run doesn't try again after one.
+The task hasn't chosen a signal handler's exit, so that one releases the run, and stops a worker too.
 """
 
 from __future__ import annotations
 
 from effectlog._base.error_info import is_joined, leaves, type_name, with_causes
+from effectlog._base.internals.handlers import raised_by_signal_handler
 from effectlog._base.internals.of_clients import raised_in
 from effectlog.errors import EffectFailed, RunFailed, RunHeld
 
@@ -33,6 +35,11 @@ def is_debuggers(error: BaseException | None) -> bool:
     if isinstance(error, SystemExit):
         return raised_in(error, "pdb", "do_quit")
     return error is not None and type_name(type(error)) in _OF_DEBUGGERS and not is_joined(type(error))
+
+
+def is_signals(quit_: BaseException) -> bool:
+    """Whether a signal handler has raised this. A debugger's code gets the interrupted frame too."""
+    return raised_by_signal_handler(quit_) and not is_debuggers(quit_)
 
 
 def _is_our_wrapper(error: BaseException) -> bool:

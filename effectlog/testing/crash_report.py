@@ -21,6 +21,8 @@ from effectlog._base.model import (
     RunState,
 )
 from effectlog._base.stored_phrases import VALUE_WAS_MISSING
+from effectlog._core.clients.stripe_mocks import HOW_TO_MOCK, is_mocked
+from effectlog._core.clients.stripe_sdk import is_stripe
 from effectlog._core.context import Request
 from effectlog._core.decorators.spec import EffectSpec
 from effectlog._core.effects.divergence import CURES, Divergence
@@ -175,7 +177,7 @@ class Calls:
             self.accepted[effect] += request.transaction is None  # The request may have arrived.
             raise
         finally:
-            if request.keyed or request.spec.own_key:
+            if request.keyed or request.spec.own_key or is_mocked(request):
                 self.keyed.add(effect)
         self.accepted[effect] += 1
         if self._injects(effect, LOST_ANSWER):
@@ -356,6 +358,8 @@ def _sent_twice(effect: str, own: str, calls: Calls) -> list[str]:
         advice = (
             f"no key was seen, so send operation_id() to {spec.destination.name}, or declare own_key=True"
         )
+    if is_stripe(spec.destination):
+        advice += f". {HOW_TO_MOCK}"
     return [f"{effect} would happen {count.accepted} times: {advice}"]
 
 

@@ -26,7 +26,7 @@ from effectlog._base.printable import one_line
 from effectlog._base.user_warnings import without_keys
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.runs.request_deadline import RunUnderWay, request_runs
-from effectlog._core.runs.run import is_caused_by
+from effectlog._core.runs.run import as_own_error, is_caused_by
 from effectlog.web.failed_runs import RequestRuns
 from effectlog.web.key import HEADER, KEYS, BadKeyError
 
@@ -199,6 +199,10 @@ def _failed(error: errors.RunFailed, statuses: Mapping[type[BaseException], int]
             ours = error.type_name.startswith("effectlog.")  # Also if the cause was in another run.
             return _problem(status, "refused", "The operation was refused." if ours else error.message)
     runs, why = request_runs.get(), f"because run {error.run_id} failed with {error.type_name}"
+    conflict = vars(as_own_error(error)) if is_caused_by(error, errors.EffectConflict) else {}
+    if (in_doubt := conflict.get("_in_doubt")) is not None:  # An earlier call's values may have been applied.
+        _report(f"a request was answered with 202, {why}; 'effectlog show {error.run_id}' has the next step")
+        return _not_done(errors.RunHeld(why, in_doubt=in_doubt))
     if runs and error.run_id in runs.outages:
         _report(f"a request was answered with 503, {why}; nothing was applied, so a repeat tries again")
         return _problem(503, "unavailable", f"A service that the operation needs is unavailable. {_AGAIN}", 5)

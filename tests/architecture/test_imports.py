@@ -70,7 +70,6 @@ ONLY_IN = {
     "cronsim": "effectlog.store.rules.schedules",
     "wrapt": (
         "effectlog._core.engine.engine",
-        "effectlog._core.attempt.sessions",
         "effectlog._core.decorators",
         "effectlog._core.clients.stripe_sdk",
         "effectlog.django",

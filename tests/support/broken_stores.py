@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from fnmatch import fnmatch
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -346,3 +347,11 @@ class DropsTheFieldsOfEffects(DictStore):
         if isinstance(command, c.FinishEffect):
             command = replace(command, error_fields=None)
         return super().decide(db, working_set, command)
+
+
+class BuriesTheLiving(DictStore):
+    """Takes every other process's owner for dead."""
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self.liveness.dead = partial(self.liveness.dead, rebooted=True)

@@ -125,6 +125,45 @@ async def test_baggage_is_carried_only_if_asked_for(store: str, seen: Seen) -> N
     assert carried == [{}, {"customer": "4711"}]
 
 
+@durable_task(key="outer")
+async def calls_an_inner_task() -> None:
+    context.attach(baggage.set_baggage("step", "inner"))
+    await asyncio.to_thread(mailing.once, "inner", "a")
+
+
+@pytest.mark.parametrize("stored", [False, True])
+async def test_a_call_keeps_its_callers_context_and_stores_baggage_only_if_asked(
+    store: str, seen: Seen, stored: bool
+) -> None:
+    @durable_task(key="one")
+    async def task() -> None:
+        here["context"] = dict(baggage.get_all()), context.get_value("own")
+
+    telemetry.configure(baggage=stored, tracer_provider=seen.tracer_provider)
+    token = context.attach(context.set_value("own", 1, baggage.set_baggage("customer", "4711")))
+    try:
+        async with EffectLog(store) as log:
+            await task()
+            (run,) = await log.list_runs()
+            assert ("customer" in repr(await log.run_service.stored(run.id))) == stored
+    finally:
+        context.detach(token)
+    assert here["context"] == ({"customer": "4711"}, 1)
+
+
+@pytest.mark.parametrize("by_worker", [False, True])
+async def test_an_inner_task_keeps_the_baggage_of_the_task_that_calls_it(
+    store: str, seen: Seen, by_worker: bool
+) -> None:
+    async with EffectLog(store) as log:
+        if by_worker:
+            async with log.worker():
+                await (await log.enqueue(calls_an_inner_task)).result(20)
+        else:
+            await calls_an_inner_task()
+    assert here["baggage"] == {"step": "inner"}
+
+
 async def test_each_attempt_can_have_a_trace_of_its_own(store: str, seen: Seen) -> None:
     telemetry.configure(own_traces=True, tracer_provider=seen.tracer_provider)
     async with EffectLog(store) as log:

@@ -1,13 +1,17 @@
-"""Finds out which exception other code is handling, and whether it does so in an ``except`` block."""
+"""Finds out which exception other code is handling and where, or whether a signal handler has raised one."""
 
 from __future__ import annotations
 
 import ast
 import asyncio
 import gc
+import inspect
 import linecache
+import signal
 import sys
 from functools import lru_cache
+from traceback import walk_tb
+from types import FrameType
 from typing import Any
 
 
@@ -56,3 +60,22 @@ def _except_blocks(source: str) -> list[range] | None:
     except (SyntaxError, ValueError):
         return None
     return [range(one.lineno, (one.end_lineno or 0) + 1) for one in handlers] if source else None
+
+
+def raised_by_signal_handler(error: BaseException) -> bool:
+    """Whether a signal handler has raised the error into the code that it interrupted.
+
+    Python doesn't mark such an error, but it passes each handler the interrupted frame. If that changes, a
+    handler's ``sys.exit`` counts as the task's own. Tested in ``test_signal_exits.py``.
+    """
+    return any(_is_signal_handler(frame) for frame, _ in walk_tb(error.__traceback__))
+
+
+def _is_signal_handler(frame: FrameType) -> bool:
+    names, rest, _, values = inspect.getargvalues(frame)
+    if any(name not in values for name in names):  # Some style guides advise ``del signum, frame``.
+        handlers = map(signal.getsignal, signal.valid_signals())
+        return any(getattr(one, "__code__", None) is frame.f_code for one in handlers)
+    more = values.get(rest or "")
+    given = (*map(values.get, names), *(more if type(more) is tuple else ()))
+    return frame.f_back is not None and any(one is frame.f_back for one in given)

@@ -12,6 +12,9 @@ from effectlog._base.internals.of_clients import _frames, has_retries, is_a, is_
 
 _REFUSALS: Final = (400, 401, 403, 404, 413, 422, 429)
 _AWS_SENDS: Final = ("SendEmail", "SendRawEmail", "SendTemplatedEmail", "SendMessage", "Publish")
+_ABOUT_MESSAGE: Final = (400, 404, 413, 422)
+_AWS_LIMITS: Final = ("Throttl", "Limit", "TooMany", "Paused")
+"""Parts of the codes with which AWS refuses any message for a while. Their status is 400."""
 
 
 def is_refused_message(error: Any) -> bool:
@@ -27,6 +30,12 @@ def is_refused_message(error: Any) -> bool:
         creates = str(attribute(error, "uri")).endswith(("/Messages.json", "/Calls.json"))
         return creates and attribute(error, "method") == "POST" and _twilio_tries_once(error)
     return is_a(error, "resend.ResendError") and raised_in(error, "resend", "send", "send_async")
+
+
+def is_lasting(refusal: Any) -> bool:
+    """Whether a refusal is about the message itself, so that a retry would be refused too."""
+    code = refusal.response.get("Error", {}).get("Code") if is_a(refusal, "botocore.ClientError") else ""
+    return status_of(refusal) in _ABOUT_MESSAGE and not any(part in str(code) for part in _AWS_LIMITS)
 
 
 def _twilio_tries_once(error: BaseException) -> bool:

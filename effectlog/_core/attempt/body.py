@@ -15,7 +15,6 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from effectlog._base.internals.of_asyncio import beneath_wait_for, main_task
-from effectlog._base.quitting import CALLED_EXIT
 from effectlog._core.attempt.stop import Stop
 from effectlog.errors import EffectLogControl
 
@@ -60,7 +59,7 @@ class Body:
         """
         self.runner, self.loop_thread = asyncio.current_task(), threading.get_ident()
         try:
-            return await contained(body, "task")
+            return await body()
         except EffectLogControl:
             if self.loop_ends:  # ``asyncio.run`` would log the signal as an unhandled error.
                 raise asyncio.CancelledError from None
@@ -114,17 +113,6 @@ class Body:
         self.interrupt = _interrupt_nothing
         if not has_calls:
             self.runner = self.derived = self._callers = None
-
-
-async def contained(function: Callable[[], Awaitable[Any]], what: str) -> Any:
-    """Await user code, turning ``sys.exit()`` into RuntimeError so it can't stop the shared event loop.
-
-    It takes a function, because a task that is cancelled before its first step would never await a coroutine.
-    """
-    try:
-        return await function()
-    except SystemExit as error:
-        raise RuntimeError(f"the {what} {CALLED_EXIT}({error.code!r})") from error
 
 
 def retrieve_exception(task: asyncio.Future[Any]) -> None:

@@ -34,6 +34,8 @@ class CallErrors(Struct):
     """The ``Refusals`` of ``effects/fail_over.py``, once an effect has raised an error."""
     kept_failures: list[tuple[str, str, str]] = []
     """The call, task and id of each inner run that isn't restarted, because its error is recorded."""
+    lasting: dict[str, bool] = {}
+    """Whether an effect's latest error refuses its message for good, by effect key."""
     unkeyed: dict[str, Any] = {}
     """The ``CallState`` of each effect whose function raised without using a key, by effect key."""
 

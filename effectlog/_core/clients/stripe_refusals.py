@@ -22,6 +22,7 @@ _REFUSALS: Final = {
 }
 _NOT_PROCESSED: Final = (None, 403, 429)
 """No connection, a missing permission, and a rate limit or lock timeout."""
+_CLASSES: Final = _REFUSALS | {403: "stripe.PermissionError", 429: "stripe.RateLimitError"}
 
 
 class Sent(Struct):
@@ -57,7 +58,7 @@ class Sent(Struct):
         return after_lost_try or self.status == _IN_FLIGHT or self.status not in range(400, 500)
 
     def has_raised(self, error: BaseException) -> bool:
-        if self.status is None:
+        if self.status is None or self.error is not None:
             return error is self.error
         return is_a(error, "stripe.StripeError") and getattr(error, "http_status", None) == self.status
 
@@ -92,6 +93,15 @@ def refusal_of(
                 "declined" if all(one.status == _DECLINED and one.our_key for one in refused) else "refused"
             )
     return None
+
+
+def mocked_refusal(error: BaseException, *, our_key: bool) -> list[Sent]:
+    """Return the write that Stripe would have refused with a mock's error. Tests seldom give it a status."""
+    for cause in _with_cause(error):
+        for status, kind in _CLASSES.items():
+            if is_a(cause, kind):
+                return [Sent(True, "", "", 0, v1=True, our_key=our_key, status=status, error=cause)]
+    return []
 
 
 def _with_cause(error: BaseException) -> tuple[BaseException, ...]:

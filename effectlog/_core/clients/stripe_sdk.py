@@ -26,7 +26,7 @@ from effectlog._base.user_warnings import warn
 from effectlog._core.clients.failures import never_connected
 from effectlog._core.clients.one_request import InventedKey, Sending
 from effectlog._core.clients.stripe_refusals import Sent
-from effectlog._core.context import Request, current_request, derived_key, place
+from effectlog._core.context import Request, current_request, derived_key
 from effectlog.errors import EffectHeld
 
 _HEADER: Final = "Idempotency-Key"
@@ -36,15 +36,13 @@ _UNDECIDED: Final = frozenset({None, 409, 429, *range(500, 600)})
 _lock: Final = threading.Lock()
 _patched: Final[dict[object, bool]] = {}
 """Whether the SDK has the methods that derived keys need, by its module."""
-unbound_writer: Final[list[threading.Thread]] = []
-"""The last thread that sent a random key outside any effect and attempt, if one has."""
 
 
 def is_stripe(contract: Destination | None) -> bool:
     return contract is not None and contract.name.lower().startswith("stripe")
 
 
-def _is_v1(contract: Destination | None) -> bool:
+def is_v1(contract: Destination | None) -> bool:
     return contract is not None and is_stripe(contract) and contract.failure_rule == "replayed"
 
 
@@ -85,11 +83,8 @@ def _marking(build: Callable[..., Any]) -> Callable[..., Any]:
     def marking(*args: Any, **kwargs: Any) -> Any:
         headers = build(*args, **kwargs)
         own = [one.get("idempotency_key") for one in (*args, *kwargs.values()) if isinstance(one, dict)]
-        if _HEADER in headers and headers[_HEADER] not in own:
-            if current_request() is not None:
-                headers[_HEADER] = InventedKey(headers[_HEADER])
-            elif place.get() is None:
-                unbound_writer[:] = [threading.current_thread()]
+        if _HEADER in headers and headers[_HEADER] not in own and current_request() is not None:
+            headers[_HEADER] = InventedKey(headers[_HEADER])
         return headers
 
     return marking
@@ -136,7 +131,7 @@ def _sending(
     mounted = getattr(vars(client).get("_session"), "adapters", None)
     adapters = mounted.values() if isinstance(mounted, dict) else ()  # A test may mock the session.
     sent.lost_try = not any(map(_note_retries, type(client).__mro__)) or any(map(has_retries, adapters))
-    sent.v1 = _is_v1(here.destination) and not sent.path.startswith("/v2/")
+    sent.v1 = is_v1(here.destination) and not sent.path.startswith("/v2/")
     sent.our_key = identity is not None or here.is_own_key(key)
 
     def responded(response: Any) -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Sequence
 from typing import Any, NoReturn
 
 from effectlog._base.caused_by import caused_by
@@ -74,8 +73,6 @@ class CallState:
     """Kept while the call waits in the worker for a paused destination, which it checks repeatedly."""
     stale = 0
     """How many rate limit slots this call was granted but could not use in time."""
-    older_threads: Sequence[object] | None = None
-    """Under a Stripe contract, the threads that the function can't have started."""
     caller: object = None
     """The asyncio task or the thread that made the call."""
     submitted: tuple[c.FinishEffect, Receipt] | None = None

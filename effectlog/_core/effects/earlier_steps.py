@@ -111,6 +111,8 @@ class EarlierSteps:
         """The key of the try that ``tries.py`` has chosen for each effect key."""
         self.runs: dict[str, Place] = {}
         """When each of the task's runs was started, by its step's key."""
+        self.runs_in_doubt: set[str] = set()
+        """The keys of the steps whose runs have an effect in doubt."""
         self._unanswered: dict[str, Step] = {}
         """The steps whose outcome no earlier attempt has acted on."""
         self._last = (attempt.fence.attempt - 1, math.inf) if attempt.task.ignore else None
@@ -162,6 +164,8 @@ class EarlierSteps:
                 steps.pop(step.key, None)
                 continue
             steps[step.key] = step
+            if run.unsettled:
+                self.runs_in_doubt.add(step.key)
             if (MarkKind.RESULT, run.row.id) not in attempt.marks.rows:
                 self._unanswered[step.key] = step
         for step in steps.values():

@@ -6,13 +6,13 @@ A contract deduplicates only requests that carry the same key. The warnings neve
 from __future__ import annotations
 
 import json
-import threading
 from functools import lru_cache
 
 from effectlog._base.model import Policy
 from effectlog._base.user_warnings import is_first_in_process, warn
 from effectlog._core.attempt.attempt import Attempt
-from effectlog._core.clients.stripe_sdk import is_stripe, patch_on_import, patch_sdk, unbound_writer
+from effectlog._core.clients.stripe_mocks import HOW_TO_MOCK, is_mocked
+from effectlog._core.clients.stripe_sdk import is_stripe, patch_on_import, patch_sdk
 from effectlog._core.context import Request
 from effectlog._core.effects.call_state import CallState
 from effectlog.store.rows import EffectRow
@@ -46,7 +46,6 @@ def noted_contract(state: CallState, effect: EffectRow | None) -> str | None:
     if not supplies or not is_stripe(state.spec.destination):
         return state.call.noted_contract
     patch_on_import()  # The function itself may be the first to import the SDK.
-    state.older_threads = [*threading.enumerate(), *unbound_writer]
     earlier = effect if effect is not None and effect.open_requests else None
     state.follows_unkeyed = earlier is not None and not keys_were_supplied(earlier)
     state.one_count = (note := _note_of(effect)) == _ONE_COUNT_NOTE
@@ -63,16 +62,17 @@ def _with_note(contract: str, note: str, attempt: int) -> str:
 
 def check_return(state: CallState, request: Request, *, resent: bool) -> None:
     """Warn if a function has returned without a key, although its contract or its resend needed one."""
-    name, contract, keyed = state.spec.name, state.spec.destination, request.keyed
+    name, contract, keyed = state.spec.name, state.spec.destination, request.keyed or is_mocked(request)
     _ever_keyed[name] = keyed or _ever_keyed.get(name, False)
     if keyed:
-        _check_threads(state)
         return
     _check_adapter(state, request)
     if contract is not None and contract.deduplicates:
         cure = "Send operation_id() as the idempotency key"
         if is_stripe(contract) and not patch_sdk():
             cure = "effectlog can't supply keys to this release of Stripe's SDK: pass request_options()"
+        elif is_stripe(contract):
+            cure = f"{HOW_TO_MOCK}. {cure}"
         _warn_once(
             state,
             f"returned without reading its operation id, so {contract.name} can't recognise a resend and "
@@ -95,24 +95,9 @@ def _check_adapter(state: CallState, request: Request) -> None:
         )
 
 
-def has_unbound_write(state: CallState) -> bool:
-    """Whether a thread that the function may have started has sent a Stripe request under a random key."""
-    return state.older_threads is not None and any(one not in state.older_threads for one in unbound_writer)
-
-
-def _check_threads(state: CallState) -> None:
-    if has_unbound_write(state):
-        _warn_once(
-            state,
-            "ran while a new thread sent a Stripe request under a random key. If the function started that "
-            "thread, a resend would apply the request twice: submit current_attempt().bind(function)",
-        )
-
-
 def check_error(state: CallState, request: Request, *, resent: bool) -> None:
     """Note whether a function that raised has used a key. Warn if this was a resend without one."""
     if is_stripe(state.spec.destination):
-        _check_threads(state)
         return  # The function may have raised before the SDK got its key.
     _check_adapter(state, request)
     _ever_keyed[state.spec.name] = request.keyed or _ever_keyed.get(state.spec.name, False)

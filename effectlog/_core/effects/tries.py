@@ -95,6 +95,8 @@ def conflict(
 ) -> BaseException:
     """Stop the attempt before a step that may replace an earlier one. Return the signal to raise."""
     run_id, effect = attempt.run_id, attempt.journal.get(missed_key)
+    # For ``effectlog.web``: the effects about which a person must decide, or None if no decision would help.
+    in_doubt: list[str] | None = [] if missed_key in attempt.journal.earlier_steps.runs_in_doubt else None
     if effect is not None and happened(effect) and names:
         cure = "make the later steps a task of their own: one of them has failed, perhaps over that value"
         if not attempt.task.ignore.issuperset(names):
@@ -112,8 +114,10 @@ def conflict(
         options = f"--not-applied --new-operation --by YOU{store_flag(attempt.store_name)}"
         cure = "ask the destination, and resolve the effect. If it certainly was not applied: "
         cure += f"'{effect_command('resolve', run_id, missed_key, options)}'"
+        in_doubt = [effect.name]
     problem = (
         f"run {run_id} didn't start {step}, because an earlier call may have applied {missed}. Call again "
         f"with that call's values, or {cure}"
     )
-    return attempt.misuse(EffectConflict(problem, run_id=run_id, effect_key=key, parameters=list(names)))
+    error = EffectConflict(problem, run_id=run_id, effect_key=key, parameters=list(names), _in_doubt=in_doubt)
+    return attempt.misuse(error)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from contextvars import Context
 
 from effectlog._core.context import RunningAttempt
 from effectlog._core.telemetry import settings
@@ -34,6 +35,7 @@ __all__ = [
     "leave_out_statements",
     "lost",
     "observe",
+    "pass_context",
     "producing",
     "scrape",
     "serves",
@@ -49,13 +51,25 @@ __all__ = [
 
 
 @harmless(SILENT)
-def observe(attempt: ObservedAttempt) -> Observer:
-    """Start observing an attempt. Call this in the attempt's own asyncio task, whose context ends with it."""
+def observe(attempt: ObservedAttempt, *, called: bool) -> Observer:
+    """Start observing an attempt. Call this in the attempt's own asyncio task, whose context ends with it.
+
+    A ``called`` attempt keeps its caller's context, with any baggage. A worker doesn't pass its own on.
+    """
     if settings.tracer_provider() is None and not settings.counts():
         return SILENT
     from effectlog._core.telemetry.spans import Recorder  # noqa: PLC0415 - imports OpenTelemetry
 
-    return Recorder(attempt)
+    return Recorder(attempt, called=called)
+
+
+@harmless(None)
+def pass_context(to: Context) -> None:
+    """Give the current OpenTelemetry context to an inner task, which gets no other variable of its caller."""
+    if "opentelemetry.context" in sys.modules:
+        from opentelemetry import context  # noqa: PLC0415
+
+        to.run(context.attach, context.get_current())
 
 
 def producing(operation: str, name: str, store: str, attempt: RunningAttempt | None) -> Traced:

@@ -94,7 +94,7 @@ class Recorder(Observer):
         "trace",
     )
 
-    def __init__(self, attempt: ObservedAttempt) -> None:
+    def __init__(self, attempt: ObservedAttempt, *, called: bool) -> None:
         self._attempt = attempt
         self._began = time.monotonic()
         self._meters = meters()
@@ -107,13 +107,14 @@ class Recorder(Observer):
         self._span: Span = INVALID_SPAN
         self.trace: str | None = attempt.run.trace
         if tracer_provider() is not None:
-            self._begin_span()
+            self._begin_span(otel.get_current() if called else Context())
         self._count_claim()
 
-    def _begin_span(self) -> None:
+    def _begin_span(self, of_caller: Context) -> None:
         run = self._attempt.run
         found = attributes.of_attempt(self._attempt)
-        self._span, made_in = _start_attempt(_tracer(), run, run.row.attempt, found)
+        made_in = Context(set_span_in_context(INVALID_SPAN, of_caller) | _context_of(run, run.row.attempt))
+        self._span = _start_attempt(_tracer(), run, run.row.attempt, found, made_in)
         inside = set_span_in_context(self._span, made_in)
         otel.attach(inside)
         self.trace = _pack(inside)
@@ -327,14 +328,15 @@ class _Request:
 
 
 def _start_attempt(
-    tracer: Tracer, run: StoredRun, number: int, found: Attributes, begun: float | None = None
-) -> tuple[Span, Context]:
-    """Start an attempt's span, now or at the stored time ``begun``, and add the run's history to it.
-
-    Returns the span and the context in which the run was created, because that context may carry baggage.
-    """
+    tracer: Tracer,
+    run: StoredRun,
+    number: int,
+    found: Attributes,
+    made_in: Context,
+    begun: float | None = None,
+) -> Span:
+    """Start an attempt's span, now or at the stored time ``begun``, and add the run's history to it."""
     earlier = [attempt for attempt in run.attempts if attempt.number < number]
-    made_in = _context_of(run, earlier)
     span = tracer.start_span(
         f"attempt {found['effectlog.task']}",
         set_span_in_context(INVALID_SPAN, made_in) if settings.own_traces else made_in,
@@ -344,12 +346,12 @@ def _start_attempt(
         None if begun is None else _nanoseconds(begun),
     )
     _add_history_events(span, run, number)
-    return span, made_in
+    return span
 
 
-def _context_of(run: StoredRun, earlier: Sequence[AttemptRow]) -> Context:
+def _context_of(run: StoredRun, number: int) -> Context:
     """Return the run's creation context or, if creation wasn't traced, its first attempt's context."""
-    stored = (run.trace, *(attempt.trace for attempt in earlier))
+    stored = (run.trace, *(attempt.trace for attempt in run.attempts if attempt.number < number))
     return next((_unpack(text) for text in stored if _span_of(text)), Context())
 
 
@@ -516,7 +518,7 @@ def write_lost_attempt(run: StoredRun, number: int, store: str, *, dead: bool, r
     found["effectlog.outcome"] = "released" if released else "expired"
     lost = _span_of(attempt.trace)
     chosen = _in_place_of(lost) if dead and lost is not None else _tracer()
-    span, _ = _start_attempt(chosen, run, number, found, attempt.started_at)
+    span = _start_attempt(chosen, run, number, found, _context_of(run, number), attempt.started_at)
     if lost is not None and lost.span_id != span.get_span_context().span_id:
         span.add_link(lost, {"effectlog.link": "lost", "effectlog.attempt": number})
     _write_lost_requests(run, attempt, span)

@@ -178,20 +178,29 @@ def _report_unused_signals(attempt: Attempt) -> None:
 
 def _report_unclaimed(attempt: Attempt) -> None:
     """Warn of recorded effects that this attempt did not call: the code may have changed."""
+    if attempt.journal.keys() <= attempt.calls.called:
+        return
+    alerts = set(filter(is_alert, {effect.name for effect in attempt.journal.values()}))
+    steps = [effect for effect in attempt.journal.values() if effect.name not in alerts]
+    latest = max(reversed(steps), key=lambda effect: (effect.attempt, effect.started_at), default=None)
     left = [
         effect
-        for key, effect in attempt.journal.items()
-        # An unsent effect has no duplicate. It may be a fallback that this attempt didn't need.
-        if key not in attempt.calls.called
-        and (effect.state is not EffectState.FAILED or (effect.final and not attempt.task.ignore))
+        for effect in steps
+        if effect.key not in attempt.calls.called
+        # An unsent effect that another has followed may be the part of a fail-over that wasn't needed.
+        and (
+            effect.state is not EffectState.FAILED
+            or (not attempt.task.ignore if effect.final else effect is latest)
+        )
     ]
-    alerts = set(filter(is_alert, {effect.name for effect in left}))
-    if not (left := [effect for effect in left if effect.name not in alerts]):
+    if not left:
         return
     new = [effect for effect in attempt.journal.values() if effect.attempt == attempt.fence.attempt]
     parts = []
     for effect in left[:_MOST_NAMED]:
         part = f"{effect.key!r} ({effect.name})"
+        if effect.state is EffectState.FAILED and not effect.final:
+            part += ", which stays unsent"
         for other in new:
             # Different arguments mean a different operation, not a changed key.
             same = (other.name, other.fingerprints) == (effect.name, effect.fingerprints)

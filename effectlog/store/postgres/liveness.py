@@ -162,6 +162,10 @@ class PostgresLiveness:
         self._last_look = (now, others, dead)
         return dead
 
+    async def _lock_is_free(self, owner: str) -> bool:
+        """For ``check-store``: whether a worker on another host would find the owner's lock free."""
+        return any(row[5] for row in await self._read("look_at_owners", [owner]))
+
     def _has_ended(self, owners: frozenset[str]) -> bool:
         """Whether any of these owners ran on this host and has exited, so that its lock will be free."""
         asked = (self._processes[owner] for owner in owners if owner in self._processes)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+import uuid
 from collections.abc import Sequence
 
 from effectlog._base.model import AttemptOutcome, RunState
@@ -368,6 +369,23 @@ async def _(bench: Bench) -> None:
     equal(
         (stored.row.crashes, stored.attempts[0].outcome), (1, AttemptOutcome.EXPIRED), "crashes and outcome"
     )
+
+
+@LEASES.guarantee("a live owner is not taken for dead", shared=True)
+async def _(bench: Bench) -> None:
+    owner, other = uuid.uuid4().hex, (await bench.other()).liveness
+    await bench.store.liveness.hold(owner)
+    try:
+        expect(not await other.dead(frozenset({owner})), "another process would take over its runs")
+        # On the owner's own host, PostgreSQL's store also asks the system, which hides a useless lock.
+        lock_is_free = getattr(other, "_lock_is_free", None)
+        expect(
+            lock_is_free is None or not await lock_is_free(owner),
+            "a second connection finds the owner's session lock free, so a worker on another host would send "
+            "its requests again. Add ?pooler=transaction to the URL, so that takeovers wait for the lease",
+        )
+    finally:
+        await bench.store.liveness.drop(owner)
 
 
 @LEASES.guarantee("an owner's death ends its own attempts only")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import os
 import subprocess
 import sys
 import uuid
@@ -237,3 +238,33 @@ with EffectLog(":memory:"):
 def test_it_warns_if_the_task_is_the_first_to_import_sqlalchemy() -> None:
     done = subprocess.run([sys.executable, "-c", LATE_IMPORT], capture_output=True, text=True, check=True)
     assert "uncommitted changes" in done.stderr
+
+
+FIRST_CALL = """
+import threading
+from sqlalchemy import event, orm
+from effectlog import durable_task
+
+@durable_task(key="one")
+def task(): ...
+
+@event.listens_for(orm.Session, "after_commit")
+def meanwhile(session):
+    thread = threading.Thread(target=task)
+    thread.start()
+    thread.join()
+
+orm.Session().commit()
+"""
+
+
+def test_the_first_call_leaves_another_threads_commit_alone(tmp_path: Path) -> None:
+    store = {"EFFECTLOG_STORE": str(tmp_path / "runs.db")}
+    done = subprocess.run(
+        [sys.executable, "-c", FIRST_CALL],
+        env=os.environ | store,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert (done.returncode, done.stderr) == (0, "")

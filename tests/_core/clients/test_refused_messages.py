@@ -25,7 +25,7 @@ from twilio.http.async_http_client import AsyncTwilioHttpClient
 from twilio.http.http_client import TwilioHttpClient
 from twilio.rest import Client
 
-from effectlog import EffectLog, RunFailed, RunHeld, caused_by, durable_task, effect
+from effectlog import EffectLog, Retry, RunFailed, RunHeld, caused_by, durable_task, effect
 from effectlog.clients.failures import NOT_SENT
 from effectlog.clients.requests import carry_key
 from effectlog.destinations import RESEND, SENDGRID, SES, SNS_FIFO, SQS_FIFO, TWILIO
@@ -172,3 +172,118 @@ NO_PROOF = {
 @pytest.mark.parametrize("case", NO_PROOF)
 async def test_a_refusal_that_may_follow_a_sent_message_holds_the_run(case: str, log: EffectLog) -> None:
     assert await is_held(log, *NO_PROOF[case], not_applied=NOT_SENT)
+
+
+# --- A lasting refusal --------------------------------------------------------------------------------------
+
+AT_ONCE = Retry(delay=0)
+INVALID = 422, '{"statusCode": 422, "code": 21211, "message": "no such address"}'
+REJECTED = (
+    400,
+    "<ErrorResponse><Error><Code>MessageRejected</Code><Message>Limit</Message></Error></ErrorResponse>",
+)
+
+
+def sender(send: Callable[[str], Any], url: str, count: int = 1, **options: Any) -> Any:
+    name = uuid.uuid4().hex
+
+    @effect(key=name, name=name, in_doubt="hold", **{"not_applied": NOT_SENT} | options)
+    def mail() -> None:
+        for _ in range(count):
+            send(url)
+
+    return mail
+
+
+async def ends(log: EffectLog, function: Callable[[], Any]) -> str:
+    task = durable_task(key="one", name=uuid.uuid4().hex, retry=AT_ONCE)(function)
+    with suppress(RunFailed):
+        await log.run(task)
+    (run,) = await log.list_runs(task=task)
+    return run.state
+
+
+@pytest.mark.parametrize("retry", [None, AT_ONCE], ids=["the task retries", "the effect too"])
+@pytest.mark.parametrize(
+    ("send", "refusal", "declared"),
+    [
+        *((by_twilio, (status, "{}"), NOT_SENT) for status in (400, 404, 413)),
+        *((send, INVALID, NOT_SENT) for send in (by_twilio, by_sendgrid, by_resend)),
+        (by_ses, REJECTED, NOT_SENT),
+        (wrapped, INVALID, caused_by(NOT_SENT)),
+    ],
+)
+async def test_a_refused_second_message_does_not_repeat_the_first(
+    send: Any, refusal: Any, declared: Any, retry: Any, log: EffectLog
+) -> None:
+    sent = (200, "<Sent><SendEmailResult/></Sent>") if send is by_ses else SENT
+    with scripted(*[sent, refusal] * 9) as (url, received):
+        assert await ends(log, sender(send, url, 2, not_applied=declared, retry=retry)) == "failed"
+    assert (len(received), await log.list_doubts()) == (2, [])
+
+
+@pytest.mark.parametrize("how", ["from", "in the handler", "group"])
+async def test_a_task_that_wraps_the_refusal_is_not_retried(how: str, log: EffectLog) -> None:
+    def task() -> None:
+        try:
+            mail()
+        except Exception as error:
+            if how == "in the handler":
+                raise LookupError  # noqa: B904 - as applications do
+            raise (LookupError() if how == "from" else ExceptionGroup("mails", [error])) from error
+
+    with scripted(*[SENT, INVALID] * 3) as (url, received):
+        mail = sender(by_twilio, url, 2)
+        assert await ends(log, task) == "failed"
+    assert len(received) == 2
+
+
+@pytest.mark.parametrize("retry", [None, AT_ONCE], ids=["the task retries", "the effect too"])
+@pytest.mark.parametrize(
+    ("send", "refusal"), [(by_ses, THROTTLING), (by_twilio, TOO_MANY), (by_twilio, (401, "{}"))]
+)
+async def test_a_refusal_that_may_pass_is_retried(
+    send: Any, refusal: Any, retry: Any, log: EffectLog
+) -> None:
+    sent = (200, "<Sent><SendEmailResult/></Sent>") if send is by_ses else SENT
+    with scripted(refusal, sent) as (url, received):
+        assert await ends(log, sender(send, url, retry=retry)) == "succeeded"
+    assert len(received) == 2
+
+
+async def test_the_task_is_retried_if_its_first_provider_was_only_down(log: EffectLog) -> None:
+    def task() -> None:
+        try:
+            first()
+        except Exception:
+            second()
+
+    with scripted(TOO_MANY, INVALID, SENT) as (url, received):
+        first, second = sender(by_twilio, url), sender(by_sendgrid, url)
+        assert await ends(log, task) == "succeeded"
+    assert received[0] == received[2] != received[1]
+
+
+@pytest.mark.filterwarnings("ignore:.*stays unsent")
+async def test_a_task_that_has_caught_the_refusal_is_retried_after_its_own_error(log: EffectLog) -> None:
+    errors = [LookupError()]
+
+    def task() -> None:
+        with suppress(Exception):
+            mail()
+        if errors:
+            raise errors.pop()
+
+    with scripted(INVALID, INVALID) as (url, _):
+        mail = sender(by_twilio, url)
+        assert await ends(log, task) == "succeeded"
+
+
+async def test_an_operator_can_retry_a_lasting_refusal(log: EffectLog) -> None:
+    with scripted(INVALID, SENT) as (url, received):
+        task = durable_task(key="one", name=uuid.uuid4().hex)(sender(by_twilio, url))
+        with pytest.raises(RunFailed):
+            await log.run(task)
+        await log.retry_runs(state="failed")
+        await log.run(task)
+    assert len(received) == 2

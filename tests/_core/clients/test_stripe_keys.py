@@ -179,20 +179,6 @@ async def test_threads_and_tasks_of_the_call_count_together(
     assert (len(server.keys), len(server.applied)) == (8, 4)
 
 
-@pytest.mark.parametrize("bound", [True, False])
-async def test_a_write_from_an_unbound_thread_warns(
-    server: StripeServer, client: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture, bound: bool
-) -> None:
-    def write() -> None:
-        stripe.Refund.create(amount=1)
-        with ThreadPoolExecutor() as pool:
-            refund = current_attempt().bind(stripe.Refund.create) if bound else stripe.Refund.create
-            pool.submit(refund, amount=2).result()
-
-    await execute(write, tmp_path)
-    assert ("a new thread sent a Stripe request" in caplog.text) != bound
-
-
 async def test_the_sdks_own_retry_keeps_the_key(
     server: StripeServer, client: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

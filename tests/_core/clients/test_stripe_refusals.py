@@ -26,6 +26,7 @@ from support.cards import lending
 from support.earlier import let_pass
 from support.own_log import log
 from support.released_builds import FOURTH, ROOT, environment_of
+from support.silence import no_warning
 from support.stripe_server import StripeServer, stripe_server
 
 from effectlog import (
@@ -180,7 +181,7 @@ CASES: dict[str, tuple[Callable[[], Any], list[Any], dict[str, Any], str]] = {
     "no answer in not_applied": (charge, [LOST], {"not_applied": stripe.APIConnectionError}, "not applied"),
     "400 after a write": (charge_and_transfer, [None, 400], {}, "doubt"),
     "400 after another client's write": (charge_by_httpx_and_transfer, [None, 400], {}, "doubt"),
-    "400 after an unbound thread's write": (charge_in_a_thread_and_transfer, [None, 400], {}, "doubt"),
+    "400 after an unbound thread's write": (charge_in_a_thread_and_transfer, [None, 400], {}, "not applied"),
     "401 after a write": (charge_and_transfer, [None, 401], {}, "doubt"),
     "402 after a write": (charge_and_transfer, [None, 402], {}, "doubt"),
     "not_applied after a write": (
@@ -278,6 +279,26 @@ async def test_a_refusal_beside_an_open_read_leaves_a_doubt(server: StripeServer
             assert await outcome(log, task_of(pay)) == "doubt"
         finally:
             ended.set()
+
+
+@pytest.mark.parametrize(("answer", "expected"), [(402, "final"), (None, "completed")])
+async def test_another_requests_write_on_a_new_thread_changes_nothing(
+    answer: int | None, expected: str, server: StripeServer, log: EffectLog
+) -> None:
+    began, served = threading.Event(), threading.Event()
+
+    def pay() -> None:
+        began.set()
+        served.wait()
+        charge()
+
+    server.refusals = [None, answer]
+    with no_warning():
+        paying = asyncio.create_task(outcome(log, task_of(pay)))
+        await asyncio.to_thread(began.wait)
+        with ThreadPoolExecutor(1) as other_request:
+            other_request.submit(charge).add_done_callback(lambda _: served.set())
+        assert await paying == expected
 
 
 async def test_a_400_keeps_its_key(server: StripeServer, log: EffectLog) -> None:

@@ -26,6 +26,7 @@ from effectlog import (
     EncodingError,
     IdempotencyConflict,
     NotApplied,
+    Retry,
     RunHeld,
     current_log,
     durable_task,
@@ -169,14 +170,23 @@ def test_the_crash_matrix_lends_in_every_round() -> None:
     assert set(shop.keys) == {"lent"}
 
 
+async def test_ignore_implies_that_the_caller_retries(log, providers) -> None:
+    pay = durable_task(key="order", ignore="card")(charging())
+    providers.down("A")
+    with pytest.raises(ConnectionRefusedError):
+        await pay("A")
+    assert (await pay("B"), providers.requests) == ("B", {"A": 1, "B": 1})
+
+
 # --- Refusals -----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     ("options", "why"),
     [
-        ({"key": "k", "ignore": "card"}, 'needs key= and retry="caller"'),
-        ({"retry": "caller", "ignore": "card"}, 'needs key= and retry="caller"'),
+        ({"key": "k", "retry": Retry(), "ignore": "card"}, 'needs key= and retry="caller".*Remove retry='),
+        ({"retry": "caller", "ignore": "card"}, 'needs key= and retry="caller".*Add key='),
+        ({"key": "k", "ignore": "card", "on_failure": "undo"}, "ignore= implies .* excludes on_failure="),
         (
             {"key": "k", "retry": "caller", "ignore": ["crad"]},
             "'crad', which is not among its parameters: card",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import linecache
+import re
 import subprocess
 import sys
 import uuid
@@ -14,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.providers import alert, fail_over, providers, send, task
 
 from effectlog import (
     EffectLog,
@@ -27,6 +29,8 @@ from effectlog import (
     sleep,
 )
 from effectlog._core.effects import sent_keys
+
+__all__ = ["providers"]
 
 
 @pytest.fixture
@@ -133,6 +137,38 @@ async def test_a_caught_refusal_uses_up_the_key(
     assert caplog.text.count("a later effect may have replaced it") == logs
     logged = [one.effect_key for one in caplog.records if "the effect stays unsent" in one.getMessage()]
     assert logged == ["mail:down"] * 2 * ("down" in names)
+
+
+@pytest.mark.parametrize("alerts", [False, True])
+async def test_a_guard_that_skips_the_unsent_last_step_warns(
+    log: EffectLog, warned: list[Any], providers: Any, alerts: bool
+) -> None:
+    paid = []
+
+    def pay() -> None:
+        if paid:
+            return
+        paid.append(True)
+        try:
+            send("receipt")
+        except ConnectionRefusedError:
+            if alerts:
+                alert()
+            raise
+
+    providers.down("receipt")
+    await log.run(task(pay))
+    (warning,) = warned
+    assert re.search(r"did not call .*'send:receipt' \(.*\), which stays unsent", str(warning.message))
+    assert providers.requests["receipt"] == 1
+
+
+async def test_an_unsent_fallback_that_the_retry_does_not_need_is_quiet(
+    log: EffectLog, warned: list[Any], providers: Any
+) -> None:
+    providers.down("A", "B")
+    await log.run(task(lambda: fail_over("A", "B")))
+    assert (warned, providers.applied) == ([], ["A"])
 
 
 async def test_a_refusal_that_the_task_has_overcome_is_quiet(log: EffectLog, warned: list[Any]) -> None:

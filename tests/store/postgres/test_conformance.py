@@ -3,10 +3,15 @@ server."""
 
 from __future__ import annotations
 
+import asyncio
+import re
 from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from support.postgres_commands import create, do, new_run, psql
+from support.terminal import Done, Terminal
 
 from effectlog.errors import StoreError, StoreRefused
 from effectlog.store import commands as c
@@ -15,6 +20,7 @@ from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.probe import DryRunTarget, prove
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredRun
+from effectlog.testing import conformance
 from effectlog.testing.conformance import GUARANTEES, check_store
 from effectlog.testing.conformance.features import CHILDREN
 
@@ -105,3 +111,25 @@ async def test_a_store_that_fails_in_the_dry_run_is_refused_by_the_guarantee(
     with pytest.raises(StoreRefused, match="owner and lease are stored"):
         await prove(store)
     assert await store.mark() is None
+
+
+async def test_check_store_misses_a_session_lock_that_does_nothing_unless_the_store_needs_none(
+    postgres_database: str, tmp_path: Path
+) -> None:
+    (live,) = (one for one in GUARANTEES if one.name == "a live owner is not taken for dead")
+
+    async def check(url: str) -> Done:
+        with patch.object(conformance, "GUARANTEES", (live,)):  # The others take seconds.
+            return await asyncio.to_thread(Terminal(tmp_path).inside, "check-store", url)
+
+    assert (await check(postgres_database)).code == 0
+    async with psql(postgres_database) as connection:
+        await connection.execute(
+            "ALTER FUNCTION pg_catalog.pg_advisory_lock(bigint) RENAME TO real_advisory_lock; "
+            "CREATE FUNCTION pg_catalog.pg_advisory_lock(bigint) RETURNS void LANGUAGE sql AS ''"
+        )
+        done = await check(postgres_database)
+        assert (done.code, done.out.startswith(f"MISSING  {live.name}: ")) == (1, True)
+        (advice,) = re.findall(r"Add (\S+) to the URL", done.out)
+        assert (await check(postgres_database + advice)).code == 0
+        assert await connection.fetch("SELECT * FROM effectlog.owners") == []

@@ -20,6 +20,7 @@ MISSING = {
         "a stale fence ends nothing",
         "a stale fence creates no run",
     ],
+    broken_stores.BuriesTheLiving: ["a live owner is not taken for dead"],
     broken_stores.ReusesFences: ["each claim has a higher fence"],
     broken_stores.RenewsLapsedLeases: ["an expired lease is not renewed"],
     broken_stores.NeverLapses: ["an expired lease starts no effect"],

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, NamedTuple
 
+from effectlog._core import telemetry
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.calls import InFlight
 from effectlog._core.attempt.stop import Released
@@ -73,7 +74,8 @@ class Take(Operation[Taken]):
             if not taken.done():  # The claim failed, or the loop is being closed.
                 taken.set_exception(attempt.signal() if hosting.cancelled() else hosting.exception())
 
-        host.loop.call_soon_threadsafe(start, context=host.context.copy())
+        telemetry.pass_context(context := host.context.copy())
+        host.loop.call_soon_threadsafe(start, context=context)
         return taken
 
     async def _host(self, taken: Future[Taken], call: InFlight) -> None:

@@ -15,7 +15,6 @@ from weakref import WeakKeyDictionary
 import wrapt
 
 from effectlog._base.user_warnings import warn
-from effectlog._core.attempt.attempt import Attempt
 
 
 class _Transaction:
@@ -33,7 +32,7 @@ _latest: ContextVar[WeakKeyDictionary[Any, _Transaction]] = ContextVar("effectlo
 class Watch:
     """Surrounds ``around=``, which may still commit what the body has left."""
 
-    def __init__(self, attempt: Attempt) -> None:
+    def __init__(self, attempt: Any) -> None:  # A higher layer defines ``Attempt``.
         self._attempt = attempt
         self._left: list[_Transaction] = []
 
@@ -64,7 +63,7 @@ class Watch:
 
 @wrapt.when_imported("sqlalchemy.orm")
 def _listen(orm: Any) -> None:
-    """Listen from the start, because adding a listener breaks an event that another thread is handling."""
+    """Listen as the decorator loads: a new listener breaks an event that another thread is handling."""
     from sqlalchemy import event  # noqa: PLC0415 - optional
 
     def current(session: Any) -> _Transaction | None:

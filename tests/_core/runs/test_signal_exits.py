@@ -1,0 +1,211 @@
+"""Danger: a signal handler's ``sys.exit`` is taken for the task's own, and a deploy refunds an order."""
+
+import asyncio
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from functools import partial
+
+import pytest
+
+from effectlog import Applied, EffectLog, Retry, durable_task, effect
+
+steps, places = [], []
+
+
+def signal_at(place):
+    if place in places:
+        places.remove(place)
+        signal.raise_signal(signal.SIGTERM)
+
+
+def exits(number, frame):
+    sys.exit(143)
+
+
+def deletes_its_arguments(number, frame):
+    del number, frame
+    sys.exit(143)
+
+
+class Service:
+    def stop(self, status, number, frame):
+        self.close(status)
+
+    def close(self, status):
+        raise SystemExit(status)
+
+
+@pytest.fixture(autouse=True)
+def handler():
+    steps.clear()
+    places.clear()
+    earlier = signal.signal(signal.SIGTERM, exits)
+    yield
+    signal.signal(signal.SIGTERM, earlier)
+
+
+@effect(key="refund", in_doubt=lambda _: Applied(None))
+async def refund(_):
+    steps.append("refund")
+    signal_at("undo")
+
+
+@effect(key="charge", in_doubt="hold", undo=refund)
+async def charge():
+    steps.append("charge")
+
+
+@effect(key="label", in_doubt=lambda: Applied(None), not_applied=Exception)
+async def label():
+    steps.append("label")
+    signal_at("effect")
+
+
+@effect(key="ship", in_doubt="hold")
+async def ship():
+    steps.append("ship")
+
+
+undone = durable_task(key="order", retry=Retry(max_attempts=1), on_failure="undo")
+
+
+@undone
+async def order():
+    await charge()
+    signal_at("body")
+    await label()
+    await ship()
+
+
+@undone
+async def outer():
+    await order()
+
+
+@undone
+async def outermost():
+    async with asyncio.TaskGroup() as group:
+        group.create_task(outer())
+
+
+@undone
+async def swallows():
+    await charge()
+    await asyncio.gather(label(), return_exceptions=True)
+    with suppress(Exception):
+        await ship()
+
+
+async def states(log):
+    return {run.state for run in await log.list_runs()}
+
+
+@pytest.mark.parametrize("task", [order, outer, outermost], ids=lambda task: task.__name__)
+@pytest.mark.parametrize("place", ["body", "effect"])
+async def test_the_call_exits_and_the_next_one_ships_the_order(log: EffectLog, task, place):
+    places.append(place)
+    with pytest.raises(SystemExit, match="143"):
+        await task()
+    assert ("ship" in steps, await states(log)) == (False, {"pending"})
+    await task()
+    assert steps == ["charge", "label", "ship"]
+
+
+@pytest.mark.parametrize(
+    "form", [lambda *_: sys.exit(143), deletes_its_arguments, partial(Service().stop, 143)]
+)
+async def test_each_usual_form_of_a_handler_releases_the_run(log: EffectLog, form):
+    signal.signal(signal.SIGTERM, form)
+    places.append("body")
+    with pytest.raises(SystemExit, match="143"):
+        await log.run(order)
+    assert (steps, await states(log)) == (["charge"], {"pending"})
+
+
+async def test_a_body_that_swallows_its_effects_error_still_exits(log: EffectLog):
+    places.append("effect")
+    with pytest.raises(SystemExit, match="143"):
+        await swallows()
+    assert (steps, await states(log)) == (["charge", "label"], {"pending"})
+
+
+@undone
+async def calls_the_handler():
+    await charge()
+    exits(signal.SIGTERM, None)
+
+
+async def test_a_task_that_calls_the_handler_itself_fails(log: EffectLog):
+    with pytest.raises(SystemExit, match="143"):
+        await calls_the_handler()
+    assert steps == ["charge", "refund"]
+
+
+@undone
+async def sold_out():
+    await charge()
+    raise LookupError
+
+
+async def test_a_signal_stops_an_undo_and_the_next_call_finishes_it(log: EffectLog):
+    places.append("undo")
+    with pytest.raises(SystemExit, match="143"):
+        await sold_out()
+    assert await states(log) == {"failed", "pending"}
+    with pytest.raises(LookupError):
+        await sold_out()
+    assert (steps, await states(log)) == (["charge", "refund"], {"failed", "succeeded"})
+
+
+SCRIPT = """
+import asyncio, signal, sys
+from effectlog import EffectLog, Retry, durable_task, effect
+
+@effect(key="refund")
+async def refund(_):
+    print("refund")
+
+@effect(key="charge", undo=refund)
+async def charge():
+    print("charge")
+
+async def compute():
+    if "first" in sys.argv:
+        print("computing", flush=True)
+        while True:
+            pass
+
+@durable_task(key="order", retry=Retry(max_attempts=1), on_failure="undo")
+async def order():
+    await charge()
+    await (asyncio.gather(compute()) if "gather" in sys.argv else compute())
+    print("ship")
+
+async def main():
+    async with EffectLog("shop.db") as log:
+        if "worker" not in sys.argv:
+            return await order()
+        async with log.worker():
+            await (await log.enqueue(order)).result()
+
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows runs no handler for another process's SIGTERM")
+@pytest.mark.parametrize("way", ["call", "gather", "worker"])
+def test_sigterm_ends_a_script_and_its_next_start_ships_the_order(tmp_path, way):
+    (tmp_path / "shop.py").write_text(SCRIPT)
+    command, options = [sys.executable, "shop.py", way], {"cwd": tmp_path, "text": True}
+    with subprocess.Popen([*command, "first"], stdout=subprocess.PIPE, **options) as first:
+        try:
+            assert [first.stdout.readline() for _ in range(2)] == ["charge\n", "computing\n"]
+            first.terminate()
+            assert (first.wait(30), first.stdout.read()) == (143, "")
+        finally:
+            first.kill()
+    assert subprocess.check_output(command, **options) == "ship\n"
