@@ -8,9 +8,9 @@ from effectlog._base.model import EffectState, RunState
 from effectlog._base.stored_phrases import DURING_HANDLING
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.features.once.marks import joined_runs
-from effectlog._core.runs.run import Run, is_caused_by, results_of
+from effectlog._core.runs.run import Run, as_own_error, is_caused_by, results_of
 from effectlog._core.runs.service import RunService
-from effectlog.errors import RunFailed
+from effectlog.errors import EffectConflict, RunFailed
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import RunEnd, StoredRun
@@ -29,7 +29,7 @@ class RequestRuns:
         """The last attempt of each run that a repeat may restart."""
 
     async def resume(self, service: RunService, run: Run[object], task: TaskSpec) -> bool:
-        """Restart the run if an outage has failed it. Of concurrent repeats, the store accepts one."""
+        """Restart the run if an outage or a doubt has failed it. The store accepts one concurrent repeat."""
         await self.failure(service, run, task)
         self.without_effect.discard(run.id)
         if (attempt := self.outages.pop(run.id, None)) is None:
@@ -54,11 +54,17 @@ class RequestRuns:
         created = len(children) > min(len(handlers), 1) or joined_runs(stored.marks, service.codec)
         if not created and _failed_on_not_applied(stored):
             self.without_effect.add(run.id)
+        if run.id in self.without_effect or doubts_behind(failed) is not None:
             handled = handlers or task.on_dead or begun_mark(stored.marks)  # A handler may be purged.
             gave_up = any(is_caused_by(failed, kind) for kind in task.retry.give_up_on)
             if not (handled or gave_up or self._is_final(failed, task)):
                 self.outages[run.id] = row.attempt
         return failed
+
+
+def doubts_behind(failed: RunFailed) -> list[str] | None:
+    """Name the effects whose doubt has stopped a call with other values. Return None for other failures."""
+    return vars(as_own_error(failed)).get("_in_doubt") if is_caused_by(failed, EffectConflict) else None
 
 
 def _failed_on_not_applied(run: StoredRun) -> bool:

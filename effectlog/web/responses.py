@@ -26,8 +26,8 @@ from effectlog._base.printable import one_line
 from effectlog._base.user_warnings import without_keys
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.runs.request_deadline import RunUnderWay, request_runs
-from effectlog._core.runs.run import as_own_error, is_caused_by
-from effectlog.web.failed_runs import RequestRuns
+from effectlog._core.runs.run import is_caused_by
+from effectlog.web.failed_runs import RequestRuns, doubts_behind
 from effectlog.web.key import HEADER, KEYS, BadKeyError
 
 logger = logging.getLogger("effectlog")
@@ -199,8 +199,7 @@ def _failed(error: errors.RunFailed, statuses: Mapping[type[BaseException], int]
             ours = error.type_name.startswith("effectlog.")  # Also if the cause was in another run.
             return _problem(status, "refused", "The operation was refused." if ours else error.message)
     runs, why = request_runs.get(), f"because run {error.run_id} failed with {error.type_name}"
-    conflict = vars(as_own_error(error)) if is_caused_by(error, errors.EffectConflict) else {}
-    if (in_doubt := conflict.get("_in_doubt")) is not None:  # An earlier call's values may have been applied.
+    if (in_doubt := doubts_behind(error)) is not None:
         _report(f"a request was answered with 202, {why}; 'effectlog show {error.run_id}' has the next step")
         return _not_done(errors.RunHeld(why, in_doubt=in_doubt))
     if runs and error.run_id in runs.outages:

@@ -1,5 +1,6 @@
 """Danger: a client hears "failed" for a new card, although its first card may be charged."""
 
+from functools import partial
 from typing import Any
 
 import httpx
@@ -9,7 +10,8 @@ from support.cards import charging, lending, times_out
 from support.own_log import log
 from support.providers import providers, task
 
-from effectlog import Applied, EffectLog, NotApplied, effect
+from effectlog import Applied, EffectLog, NotApplied, Retry, effect
+from effectlog._core.runs.request_deadline import REQUEST_MARK
 from effectlog.web import answer_errors
 
 __all__ = ["log", "providers"]
@@ -62,6 +64,19 @@ async def test_a_new_card_after_a_timeout_gets_202_until_a_person_has_decided(
         await log.resolve(doubt.run_id, doubt.effect.key, NotApplied(new_operation=True), by="ann")
         assert (await client.post("/C")).json() == "C"
     assert providers.applied == ["C"]
+
+
+async def test_a_client_that_repeats_after_a_202_pays_once_a_person_has_decided(
+    log: EffectLog, providers: Any
+) -> None:
+    checkout = called_by(partial(task, retry=Retry(max_attempts=1)), lending(charging(in_doubt="resend")))
+    times_out("A")
+    async with client_of(lambda card: checkout.once(f"{REQUEST_MARK}{card}", card)) as client:
+        assert [(await client.post(f"/{card}")).status_code for card in "ABB"] == [500, 202, 202]
+        (doubt,) = await log.list_doubts()
+        await log.resolve(doubt.run_id, doubt.effect.key, NotApplied(new_operation=True), by="ann")
+        assert (await client.post("/B")).json() == "B"
+    assert providers.requests == {"A": 1, "B": 1}
 
 
 async def test_a_new_card_is_not_looked_up_in_place_of_the_first(log: EffectLog, providers: Any) -> None:

@@ -35,7 +35,7 @@ def is_mocked(request: Request) -> bool:
         methods = [one for one in members if callable(one) or isinstance(one, classmethod)]
         if not all(map(_is_genuine, [exported, *methods])):
             return True
-    return False
+    return any(hasattr(type(one), "assert_called") for one in _names_of("stripe").copy().values())
 
 
 def _names_of(module: str) -> dict[str, Any]:

@@ -322,7 +322,10 @@ class Refusals:
         found = [
             failure._replace(grouped=True) for member in members for failure in self._behind(member, seen)
         ]
-        return found or self._behind(error.__cause__, seen) or self._behind(error.__context__, seen)
+        if found := found or self._behind(error.__cause__, seen):
+            return found
+        earlier = self._behind(error.__context__, seen)
+        return earlier if error.__suppress_context__ else [one._replace(handled=True) for one in earlier]
 
     def _lacked_class(self, raised: _Raised) -> bool:
         """Whether a replayed error's class has appeared too late, as botocore's does in the except clause."""
@@ -371,6 +374,14 @@ class Refusals:
             del self._recorded[key]
             self._mark(key, "lifted")
         return decision
+
+    def ends_for_good(self) -> bool:
+        """Whether the body has ended over a message's lasting refusal, and a retry would send no other."""
+        lasting = self._attempt.errors.lasting
+        return any(lasting.get(one.key) and not one.handled for one in self.ending) and all(
+            effect.settled_for_good or lasting.get(key) or (key in self._recorded and not effect.unsettled)
+            for key, effect in self._attempt.journal.items()
+        )
 
     def report_unsent(self) -> None:
         """Log what a retry of the failed run would not send."""

@@ -29,6 +29,8 @@ class Failure(NamedTuple):
     """Whether the task has raised it in an exception group, which names all that the task wants sent."""
     site: int = 0
     """Where the task has made the call."""
+    handled: bool = False
+    """Whether the task has ended over another error, which only arose in this one's handler."""
 
 
 class Step(NamedTuple):

@@ -400,8 +400,6 @@ class ClaimLoop:
             return
         # An eager task runs before its attempt is counted, so its enqueue must not send another claim.
         self._sent, self._shares = None, False
-        if sent.outcomes.cancelled():  # The event loop is shutting down.
-            return
         try:
             runs = _runs_of(sent.outcomes.result())
             declared = self._tasks() if runs else {}  # A task may have been redeclared meanwhile.
@@ -420,8 +418,12 @@ class ClaimLoop:
     async def _await_claim(self) -> None:
         """Wait until the runs of the claim in flight have started. Raise the error of a failed claim."""
         if self._sent is not None:
-            with contextlib.suppress(EffectLogError):
-                await self._sent.outcomes
+            try:
+                with contextlib.suppress(EffectLogError):
+                    await asyncio.shield(self._sent.outcomes)
+            except asyncio.CancelledError:  # The event loop is ending, so release what the claim returns.
+                self._executor.end_effects()
+                raise
             self._start_claimed(None)  # Awaiting a finished future doesn't wait for its callbacks.
         failure, self._failure = self._failure, None
         if failure is not None:

@@ -222,14 +222,14 @@ async def test_a_refused_second_message_does_not_repeat_the_first(
     assert (len(received), await log.list_doubts()) == (2, [])
 
 
-@pytest.mark.parametrize("how", ["from", "in the handler", "group"])
+@pytest.mark.parametrize("how", ["from", "from None", "group"])
 async def test_a_task_that_wraps_the_refusal_is_not_retried(how: str, log: EffectLog) -> None:
     def task() -> None:
         try:
             mail()
         except Exception as error:
-            if how == "in the handler":
-                raise LookupError  # noqa: B904 - as applications do
+            if how == "from None":
+                raise LookupError from None
             raise (LookupError() if how == "from" else ExceptionGroup("mails", [error])) from error
 
     with scripted(*[SENT, INVALID] * 3) as (url, received):
@@ -265,18 +265,32 @@ async def test_the_task_is_retried_if_its_first_provider_was_only_down(log: Effe
 
 
 @pytest.mark.filterwarnings("ignore:.*stays unsent")
-async def test_a_task_that_has_caught_the_refusal_is_retried_after_its_own_error(log: EffectLog) -> None:
-    errors = [LookupError()]
+async def test_a_task_is_retried_if_its_handler_of_the_refusal_fails(log: EffectLog) -> None:
+    errors = [ConnectionError("the database is down")]
 
     def task() -> None:
-        with suppress(Exception):
+        try:
             mail()
-        if errors:
-            raise errors.pop()
+        except Exception:
+            if errors:
+                raise errors.pop()  # noqa: B904 - as the handler's query would
 
     with scripted(INVALID, INVALID) as (url, _):
         mail = sender(by_twilio, url)
         assert await ends(log, task) == "succeeded"
+
+
+async def test_an_optional_effect_that_the_task_has_passed_over_causes_no_retry(log: EffectLog) -> None:
+    def task() -> None:
+        with suppress(Exception):
+            optional()
+        confirm()
+        mail()
+
+    with scripted(TOO_MANY, SENT, *[SENT, INVALID] * 3) as (url, received):
+        optional, confirm, mail = (sender(by_twilio, url, count) for count in (1, 1, 2))
+        assert await ends(log, task) == "failed"
+    assert len(received) == 4
 
 
 async def test_an_operator_can_retry_a_lasting_refusal(log: EffectLog) -> None:

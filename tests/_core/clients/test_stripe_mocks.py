@@ -96,6 +96,7 @@ MOCKS: dict[str, tuple[Callable[[], None], Callable[[Any], AbstractContextManage
     "class by autospec": (by_resource, autospec_of_class),
     "nested method": (by_checkout, lambda fake: patch("stripe.checkout.Session.create", side_effect=fake)),
     "nested class": (by_checkout, lambda fake: patch("stripe.checkout.Session", fake_class(fake))),
+    "package": (by_checkout, lambda fake: patch("stripe.checkout", **{"Session.create.side_effect": fake})),
     "service": (by_service, lambda fake: patch("stripe.RefundService.create", side_effect=fake)),
     "service by autospec": (
         by_service,

@@ -81,14 +81,14 @@ class Take(Operation[Taken]):
     async def _host(self, taken: Future[Taken], call: InFlight) -> None:
         caller = self.attempt
         host: RunningAttempts = caller.host
-        sent, claim = time.monotonic(), host.claim_of(self.run_id, self.task)
-        *outcomes, claimed = await caller.engine.commit(
-            *self.before, claim, until=caller.lease.until, chain=caller.chain
+        sent = time.monotonic()
+        outcomes, claimed = await host.claim(
+            self.run_id, self.task, self.before, until=caller.lease.until, chain=caller.chain
         )
-        if not isinstance(claimed, c.Claimed) or not claimed.runs:
+        if claimed is None:
             taken.set_result(Taken(outcomes, None))
             return
-        guest, running = host.start_guest(claimed.runs[0], self.task, sent, *caller.callers, *self.callers)
+        guest, running = host.start_guest(claimed, self.task, sent, *caller.callers, *self.callers)
         caller.guests += (guest,)
         try:
             caller.release_guests()
