@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from effectlog._base.internals.of_asyncio import TIME_LIMITS, called_by, context_of, outlive_main
-from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.attempt import Attempt, contained
 from effectlog._core.attempt.body import retrieve_exception, running_loop
 from effectlog._core.attempt.stop import MustReplay
 from effectlog._core.context import Request, place
@@ -202,7 +202,7 @@ async def result_of(attempt: Attempt, key: str, call: Callable[[], Awaitable[Any
     A cancelled caller waits until the request returns or times out, because unwinding would close the client
     that the request uses. A caller that was cancelled by a timeout does not wait.
     """
-    request = asyncio.create_task(attempt.contained(call, "effect"))
+    request = asyncio.create_task(contained(attempt, call, "effect"))
     on_own_loop = isinstance(attempt.body.runner, int)
     if on_own_loop or not attempt.host.is_worker:  # No worker drains this loop.
         outlive_main(request, partial(_due_at, attempt, key), always=on_own_loop)
