@@ -49,8 +49,9 @@ def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | 
     The statuses are 400 (no valid key), 422 (other arguments under the key), 409 (under way), 202 (held),
     403 (rejected), 410 (cancelled or purged), 413 or 422 (arguments past a limit), 500 (failed) and 503 (the
     store or a destination is unavailable, or uvicorn shuts down). A repeat restarts a run that was answered
-    with 503 because none of its requests was applied. If the application has a handler for the error that a
-    task with ``key=`` has raised, that handler answers instead.
+    with 503 because none of its requests was applied, or with 202 because its ignored arguments met a doubt.
+    If the application has a handler for the error that a task with ``key=`` has raised, that handler answers
+    instead.
 
     Args:
         app: a FastAPI or Starlette application that has not started. A mounted one needs its own call.
