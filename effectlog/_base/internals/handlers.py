@@ -10,9 +10,10 @@ import linecache
 import signal
 import sys
 from functools import lru_cache
-from traceback import walk_tb
 from types import FrameType
 from typing import Any
+
+from effectlog._base.internals.of_clients import _frames
 
 
 def handled_by_task(task: asyncio.Task[Any]) -> BaseException | None:
@@ -68,7 +69,7 @@ def raised_by_signal_handler(error: BaseException) -> bool:
     Python doesn't mark such an error, but it passes each handler the interrupted frame. If that changes, a
     handler's ``sys.exit`` counts as the task's own. Tested in ``test_signal_exits.py``.
     """
-    return any(_is_signal_handler(frame) for frame, _ in walk_tb(error.__traceback__))
+    return any(map(_is_signal_handler, _frames(error)))
 
 
 def _is_signal_handler(frame: FrameType) -> bool:
