@@ -1,20 +1,17 @@
-"""The commands ``doubts``, ``resolve`` and ``ask``, which list and settle effects in doubt."""
+"""The commands ``doubts`` and ``ask``, which list effects in doubt and have them looked up."""
 
 from __future__ import annotations
 
-import json
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime
-from typing import Any
 
 import click
 from msgspec import Struct
 
-from effectlog._base.model import Applied, DoubtChoice, DoubtRecord, NotApplied, Policy, RunState
+from effectlog._base.model import DoubtChoice, DoubtRecord, Policy, RunState
 from effectlog._base.printable import (
-    NEXT_CALL,
     counted,
     effect_command,
     moment,
@@ -23,11 +20,9 @@ from effectlog._base.printable import (
     shell_word,
 )
 from effectlog._base.validation import MOST
-from effectlog._core.decorators.registry import declared_effect
-from effectlog._core.runs.doubts import DoubtFilter, Kind, compared, doubt_filter
-from effectlog._core.runs.resolve import decision, effect_of
+from effectlog._core.runs.doubts import DoubtFilter, Kind, doubt_filter
 from effectlog._core.runs.run import served_tasks
-from effectlog._tools.operator.doubts import Asked, count_doubts, expected, like_earlier, looked_up
+from effectlog._tools.operator.doubts import Asked, count_doubts, expected, looked_up
 from effectlog._tools.operator.doubts import ask as look_up_again
 from effectlog._tools.operator.formats import ago, span
 from effectlog._tools.operator.words import plain
@@ -35,16 +30,13 @@ from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import (
     after_option,
-    json_value,
     limit_option,
     module_option,
     print_parsed_times,
     time_option,
 )
-from effectlog.cli.output import confirm, echo
-from effectlog.cli.run_name import RunName, run_options
+from effectlog.cli.output import echo
 from effectlog.log import EffectLog
-from effectlog.store.rows import RunRow
 
 _destination_option = click.option(
     "--destination",
@@ -98,101 +90,6 @@ def doubts(
         return View(text, remark=f"{shown}; for later ones add --after {shell_word(found[-1].place)}")
 
     cli.show(look)
-
-
-@command
-@click.argument("run_id", metavar="RUN")
-@run_options
-@click.argument("effect_key", metavar="EFFECT_KEY")
-@click.option(
-    "--applied", metavar="JSON", help="The effect happened, with this result (or @FILE, or - for stdin)."
-)
-@click.option("--applied-text", metavar="TEXT", help="Like --applied, for a result that is this very text.")
-@click.option("--not-applied", is_flag=True, help="The effect did not happen, so it may be sent again.")
-@click.option("--new-operation", is_flag=True, help="With --not-applied: send under a new operation id.")
-@click.option("--by", required=True, metavar="WHO", help="Your name; stored with the decision.")
-@module_option("With --applied: import the effect from MODULE and check the result against its return type.")
-@click.option("--evidence", metavar="TEXT", help="Evidence for the decision; stored with it.")
-@click.option(
-    "--if-requests", type=int, metavar="N", help="Resolve only if the effect still has exactly N requests."
-)
-def resolve(
-    cli: Invocation,
-    run: RunName,
-    effect_key: str,
-    applied: str | None,
-    applied_text: str | None,
-    not_applied: bool,
-    new_operation: bool,
-    by: str,
-    modules: tuple[str, ...],
-    evidence: str | None,
-    if_requests: int | None,
-) -> None:
-    """Resolve an effect in doubt. A held run then resumes automatically.
-
-    With --module, this command converts the --applied value to the effect's return type; otherwise the worker
-    converts it. In a terminal, you must confirm a value that looks unlike the effect's earlier results. If
-    the worker can't convert the value, the effect is in doubt again.
-    """
-    if (applied is not None) + (applied_text is not None) + not_applied != 1:
-        raise click.UsageError(
-            "say what happened: either --applied JSON, --applied-text TEXT or --not-applied"
-        )
-    if applied_text == "":
-        raise click.UsageError(
-            "--applied-text is empty; if the result really is, give it to --applied as JSON"
-        )
-    if applied_text is not None:
-        applied = json.dumps(applied_text, ensure_ascii=False)
-    if new_operation and not not_applied:
-        raise click.UsageError("--new-operation requires --not-applied")
-    for module in modules:
-        load(module)
-    answer = NotApplied(new_operation) if applied is None else Applied(_applied_value(applied))
-
-    async def decide(log: EffectLog, if_unlike: Callable[[str], object] = _refuse) -> RunRow:
-        service = log.run_service
-        whole = await run.id(service)
-        if modules and applied is not None and (effect := effect_of(await service.stored(whole), effect_key)):
-            declared_effect(effect.name)  # Checking the result requires exactly one declaration.
-        decided = decision(await like_earlier(service, whole, effect_key, answer), by, evidence, if_requests)
-        await service.resolve(whole, effect_key, decided, look=compared(service, answer, if_unlike))
-        return (await service.summary(whole)).row
-
-    try:
-        row = cli.write(decide)
-    except _UnlikeEarlierError as error:
-        confirm(str(error), "Store it all the same?")
-        row = cli.write(lambda log: decide(log, if_unlike=lambda _: None))
-    whole, state = row.id, row.state
-    text = f"{one_line(effect_key)}: {'not applied' if not_applied else 'applied'}; run {whole} is {state}"
-    text += _what_resumes(row, cli.pasteable_store())
-    cli.report({"run": whole, "effect": effect_key, "applied": not not_applied, "state": state}, text)
-
-
-def _what_resumes(run: RunRow, store: str) -> str:
-    if run.needs_call and run.state in (RunState.PENDING, RunState.FAILED):
-        return f", and {NEXT_CALL}"
-    if run.state in (RunState.FAILED, RunState.CANCELLED):
-        return f", and resumes after 'effectlog retry {run.id}{store}'"
-    return ""
-
-
-class _UnlikeEarlierError(Exception):
-    """Raised before anything is stored, if the given result looks unlike the effect's earlier results."""
-
-
-def _refuse(reason: str) -> None:
-    raise _UnlikeEarlierError(reason)
-
-
-def _applied_value(typed: str) -> Any:
-    """Parse the ``--applied`` value, refusing a placeholder that was copied from a suggested command."""
-    pasted = "the three dots" if "..." in typed else typed
-    if typed in {kind.example for kind in Kind if kind is not Kind.NOTHING}:
-        raise click.BadParameter(f"put the real result in the place of {pasted}", param_hint="--applied")
-    return json_value(typed, "--applied", instead="--applied-text TEXT or @FILE")
 
 
 @command
@@ -286,6 +183,8 @@ def doubt_lines(doubt: DoubtRecord, commands: Suggested, *, with_run: bool = Fal
     yield f"IN DOUBT  {one_line(effect.key)}"
     if with_run:
         yield f"  run            {doubt.run_id} of {doubt.task}, {doubt.state}"
+        names = {"run key": doubt.idempotency_key, "correlation id": doubt.correlation_id}
+        yield from (f"  {label:<15}{one_line(name)}" for label, name in names.items() if name)
     yield f"  effect         {one_line(effect.name)}"
     yield f"  requests       {counted(effect.requests, 'request')}, and no outcome is known"
     yield f"  first request  {moment(doubt.first_request)} ({ago(doubt.first_request)})"

@@ -7,29 +7,26 @@ import re
 import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 
 import click
 from click.types import StringParamType
 
 from effectlog._base.inputs import visible
-from effectlog._base.printable import counted, moment, one_line, shown
+from effectlog._base.printable import moment, one_line
 from effectlog._core.runs.doubts import doubt_filter
 from effectlog._tools.operator.parsing import read_time_with_offset
 from effectlog._tools.reconcile.amounts_and_dates import DATE_ORDERS, DECIMAL_MARKS
 from effectlog._tools.reconcile.columns import VALUE_TYPES
 from effectlog._tools.reconcile.export import cell_text
-from effectlog._tools.reconcile.plan import Answer, Match, Note, Plan, Wanted, Window
-from effectlog._tools.reconcile.reconcile import Journal, Recorded, make_plan, read_journal, record
+from effectlog._tools.reconcile.plan import Match, Plan, Wanted, Window
+from effectlog._tools.reconcile.reconcile import Journal, make_plan, read_journal
 from effectlog.cli.command import Invocation, command, warn_of_codec
 from effectlog.cli.doubts import nothing_found
-from effectlog.cli.json_output import dumps
-from effectlog.cli.options import id_value, usage_of
-from effectlog.cli.output import echo
+from effectlog.cli.options import usage_of
+from effectlog.cli.plans import apply_option, apply_plan, section, show_plan
 from effectlog.cli.progress import Progress
 from effectlog.clock import utc
-from effectlog.errors import ActionRefused
 from effectlog.log import EffectLog
 
 
@@ -129,9 +126,7 @@ class _Pairs(StringParamType):
     help="Start and end of a period for which you have checked the file against the destination's records.",
 )
 @click.option("--by", required=True, metavar="WHO", help="Your name; stored with each decision.")
-@click.option(
-    "--apply", "plan_id", metavar="ID", callback=id_value, help="Record the decisions of this plan."
-)
+@apply_option
 def reconcile(
     cli: Invocation,
     destination: str | None,
@@ -188,22 +183,12 @@ def reconcile(
         journal, nothing = cli.write(look)
         progress.show("comparing the export's lines")
         # Read the files outside the event loop, so that Ctrl-C interrupts a large read immediately.
-        found, recorded = make_plan(journal, files, id_column, wanted, encoding, progress.advance), None
-    if plan_id is not None:
-        if found.id != plan_id:
-            reason = f"the plan is {found.id} now; review it by running the command without --apply"
-            raise ActionRefused(f"nothing was recorded: {reason}", run_id="", reason=reason)
-        source = ", ".join(os.fsencode(Path(file).name).decode(errors="backslashreplace") for file in files)
-        with Progress("opening the store") as progress:
-            counter = partial(progress.show, "recording answers")
-            recorded = cli.write(
-                lambda log: record(log.run_service, found, by=by, source=source, progress=counter)
-            )
-    if cli.as_json:
-        echo(dumps(_as_json(found, recorded)))
+        found = make_plan(journal, files, id_column, wanted, encoding, progress.advance)
+    if plan_id is None:
+        show_plan(cli, found, _plan_lines(found, wanted), nothing)
     else:
-        lines = _plan_lines(found, wanted) if recorded is None else _done(recorded)
-        echo("\n".join([*lines, nothing] if nothing else lines))
+        source = ", ".join(os.fsencode(Path(file).name).decode(errors="backslashreplace") for file in files)
+        apply_plan(cli, found, plan_id, by=by, source=source)
 
 
 def _pairs(given: Iterable[str], option: str) -> Iterator[tuple[str, str]]:
@@ -268,56 +253,7 @@ def _plan_lines(found: Plan, wanted: Wanted) -> Iterator[str]:
     yield from map(one_line, found.understood)
     happened = [answer for answer in found.answers if answer.applied]
     missing = [answer for answer in found.answers if not answer.applied]
-    yield from _section("money that the journal doesn't know of; investigate this first", found.unknown)
-    yield from _section("applied: it happened, and nothing is sent", happened)
-    yield from _section("not applied: it did not happen, and may be sent again", missing)
-    yield from _section("left as they are", found.left)
-    yield from (f"Careful: {one_line(warning)}" for warning in found.warnings)
-    if found.answers:
-        yield f"Nothing is recorded yet. To record {counted(len(found.answers), 'answer')}, add: --apply {found.id}"
-    else:
-        yield "There is nothing to record."
-
-
-def _section(title: str, notes: Iterable[Answer | Note]) -> Iterator[str]:
-    lines = [
-        f"  {one_line(note.key)} of run {note.run_id}: {one_line(note.because)}{_result(note)}"
-        for note in notes
-    ]
-    if lines:
-        yield f"{len(lines):,} {title}:"
-        yield from lines
-
-
-def _result(note: Answer | Note) -> str:
-    """Format the result that will be recorded, so that the operator can spot a wrong ``--value-column``."""
-    return f", and the result is {shown(note.value)}" if isinstance(note, Answer) and note.applied else ""
-
-
-def _done(recorded: Recorded) -> Iterator[str]:
-    yield f"recorded: {recorded.applied:,} applied, {recorded.not_applied:,} not applied"
-    if recorded.changed:
-        yield f"skipped {counted(recorded.changed, 'doubt')} that had changed meanwhile"
-
-
-def _as_json(found: Plan, recorded: Recorded | None) -> dict[str, object]:
-    def entry(note: Answer | Note) -> dict[str, object]:
-        return {"run": note.run_id, "effect": note.key, "because": note.because}
-
-    counts = None
-    if recorded is not None:
-        counts = {
-            "applied": recorded.applied,
-            "not_applied": recorded.not_applied,
-            "changed": recorded.changed,
-        }
-    return {
-        "plan": found.id if found.answers else None,
-        "applied": [entry(answer) | {"result": answer.value} for answer in found.answers if answer.applied],
-        "not_applied": [entry(answer) for answer in found.answers if not answer.applied],
-        "left": [entry(note) for note in found.left],
-        "unknown": [entry(note) for note in found.unknown],
-        "warnings": found.warnings,
-        "understood": found.understood,
-        "recorded": counts,
-    }
+    yield from section("money that the journal doesn't know of; investigate this first", found.unknown)
+    yield from section("applied: it happened, and nothing is sent", happened)
+    yield from section("not applied: it did not happen, and may be sent again", missing)
+    yield from section("left as they are", found.left)

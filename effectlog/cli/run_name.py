@@ -20,7 +20,7 @@ _LISTED = 20
 _SELECTORS = (
     *("--key", "--task", "--correlation", "--parent", "--state", "--error", "--message", "--since"),
     *("--until", "--before", "--older-than", "--destination", "--effect", "--question", "--if-requests"),
-    *("--apply", "--complete-from", "--complete-until"),
+    *("--apply", "--complete-from", "--complete-until", "--error-contains"),
 )
 _READ_ONLY = ("runs", "show", "doubts", "doctor")
 
@@ -94,14 +94,16 @@ def run_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add ``--key`` and ``--task``, and pass them on with the argument ``run_id`` as ``run``."""
 
     @wraps(function)
-    def named(*args: Any, run_key: str | None, task: str | None, run_id: str = "", **given: Any) -> Any:
-        if task is not None and run_key is None:
+    def named(
+        *args: Any, run_key: str | None, task: str | None, run_id: str | None = "", **given: Any
+    ) -> Any:
+        if task is not None and run_key is None and run_id is not None:  # Without RUN, it may be a filter.
             raise click.UsageError("--task requires --key")
-        return function(*args, run=RunName(run_id, run_key, task), **given)
+        return function(*args, run=RunName(run_id or "", run_key, task), **given)
 
     # Like RUN, these have no environment variable: one left in a shell must not choose the run.
     for flag, name, metavar, text in (
-        ("--task", "task", "T", "With --key: the run's task, if several tasks have that key."),
+        ("--task", "task", "T", "With --key or a filter: only runs of this task."),
         ("--key", "run_key", "K", "The run's key, such as order:A-3, in place of RUN."),
     ):
         named = click.option(flag, name, metavar=metavar, help=text, allow_from_autoenv=False)(named)

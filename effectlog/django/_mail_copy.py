@@ -12,6 +12,7 @@ from email.header import Header
 from email.headerregistry import Address
 from email.message import Message, MIMEPart
 from email.mime.base import MIMEBase
+from importlib import import_module
 from typing import Any
 from uuid import UUID
 
@@ -34,8 +35,14 @@ _BOUNDARY = re.compile(rb"={15}\d+==")
 
 
 def runs_other_code(backend: Any) -> bool:
-    """Whether sending calls code beside Django's and anymail's, which may read any attribute or table."""
+    """Whether sending calls code beside a known backend's, which may read any attribute or table."""
     package = type(backend).__module__.partition(".")[0]
+    if package == "django_ses":
+        choices = (getattr(settings, f"AWS_SES_{name}", None) for name in ("CONFIGURATION_SET", "TENANT"))
+        has_receivers = import_module("django_ses.signals").message_sent.has_listeners(type(backend))
+        return (
+            has_receivers or any(map(callable, choices)) or getattr(settings, "AWS_SES_USE_BLACKLIST", False)
+        )
     return _anymail.has_receivers(backend) if package == "anymail" else package != "django"
 
 

@@ -7,10 +7,9 @@ from functools import partial
 from importlib import import_module
 from typing import Any
 
-from django.conf import settings
 from django.core.mail.backends import smtp
 
-from effectlog import Retry, durable_task
+from effectlog import Destination, Retry, durable_task
 from effectlog._base.contract import Verdict
 from effectlog._base.error_info import type_name
 from effectlog._base.internals.of_clients import is_a, raised_in
@@ -20,7 +19,8 @@ from effectlog._core.context import hooks
 from effectlog.clients.failures import REFUSED_SMTP
 from effectlog.django import _anymail, mail
 from effectlog.django._mail_copy import message_of
-from effectlog.django.project import enqueue, setting
+from effectlog.django.project import enqueue, mailers, setting
+from effectlog.store.optional_reads import can_pause
 
 
 class NothingSent(Exception):
@@ -29,6 +29,9 @@ class NothingSent(Exception):
 
 _KEY = "mail:outbox"
 _MOST_COPIES = 3
+_BEFORE_LAST_COPY = 3600
+"""In seconds. An API's outage would otherwise use up all copies at once."""
+_PAUSE_AFTER = 5
 _SMTP_TIMEOUT = 60
 _tls_contexts: dict[str | None, Any] = {}
 """For each mailer. A new context loads the system's certificates, which costs more than sending a mail."""
@@ -56,7 +59,10 @@ def deliver(origin: str, mailer: str | None, message: dict[str, Any], only: list
 
 def options_of(mailer: str | None) -> dict[str, Any]:
     """Return the options that a worker gives the real backend. Django 6.1 has them in ``MAILERS``."""
-    options = {} if mailer is None else {"alias": mailer, **settings.MAILERS[mailer].get("OPTIONS", {})}
+    alias, known = mailer or "default", mailers()  # A stored mail may be older than that setting.
+    if not known and alias == "default":
+        return {}
+    options = {"alias": alias, **known[alias].get("OPTIONS", {})}
     options.pop("fail_silently", None)  # An error decides between a retry and a doubt.
     return options
 
@@ -68,6 +74,10 @@ class _StoredMail(mail.Mail):
         super().__init__(message_of(fields), mail.real_backend()(**options_of(mailer)))
         self.origin, self.mailer, self.fields, self.only = origin, mailer, fields, only
         self.options["final"] = ()
+        if setting("EMAIL_PAUSE_AFTER", ...) is ... and can_pause(self.attempt.engine.store):
+            # Not under the name "smtp", where it would also stop a call that a view is waiting for.
+            account = None if mailer == "default" else mailer
+            self.options["own_pause"] = Destination(OUTBOX, account=account, pause_after=_PAUSE_AFTER)
         self.refused: dict[str, object] = {}
         self.stamps &= not (self.anymail and fields.get("send_at"))  # Our Date would be too early.
         self.is_ses = is_a(self.backend, "django_ses.SESBackend")
@@ -77,11 +87,22 @@ class _StoredMail(mail.Mail):
             own["_config"] = (own.get("_config") or once).merge(once)
         if isinstance(self.backend, smtp.EmailBackend) and self.backend.timeout is None:
             self.backend.timeout = _SMTP_TIMEOUT  # A few silent connections would stop all mail.
-        if (record := self.attempt.journal.get(_KEY)) and record.open_requests >= _MOST_COPIES:
+        if self._unanswered() >= _MOST_COPIES:
             self.options["policy"] = Policy.HOLD  # Under "resend", every retry could deliver a copy.
 
+    def _unanswered(self) -> int:
+        record = self.attempt.journal.get(_KEY)
+        return record.open_requests if record else 0
+
     def _send_with_key(self) -> int:
-        return self._call_effect(_KEY, "")
+        before = self._unanswered()
+        try:
+            return self._call_effect(_KEY, "")
+        except Exception as error:
+            is_smtp = isinstance(self.backend, smtp.EmailBackend)  # Its outages leave no doubt.
+            if before < self._unanswered() == _MOST_COPIES - 1 and not is_smtp:
+                vars(error)["retry_after"] = _BEFORE_LAST_COPY
+            raise
 
     def _connect(self) -> None:
         # A client certificate may be renewed at any time, and new authorities may cure a failure.

@@ -14,6 +14,7 @@ from typing import Any
 
 from asgiref.sync import SyncToAsync
 from django.conf import settings
+from django.core import checks
 from django.core.mail.backends.base import BaseEmailBackend
 from django.utils.module_loading import import_string
 from msgspec.structs import replace
@@ -35,7 +36,7 @@ from effectlog.clients.smtp import _sender_domain, stamp
 from effectlog.destinations import SMTP
 from effectlog.django import _anymail
 from effectlog.django._mail_keys import BODY, is_unsent, with_mail_key
-from effectlog.django.project import setting, under_test
+from effectlog.django.project import mailers, setting, under_test
 from effectlog.errors import ConfigurationError
 
 _CONTENT = ("body", "alternatives", "attachments", "template_id", "merge_data", "merge_global_data")
@@ -43,17 +44,33 @@ _CONTENT = ("body", "alternatives", "attachments", "template_id", "merge_data", 
 _INLINE_ID = re.compile(r"cid:[^\s\"'<>)@]+@")
 _NO_TASKS = ("django.core.handlers", "django.utils.log")
 """The callers of views and of error reports, whose mail belongs to no task."""
+_FOR_DEVELOPMENT = re.compile(r"django\.core\.mail\.backends\.(console|dummy|filebased|locmem)\.")
 
 
 class EmailBackend(BaseEmailBackend):
-    """Sends through ``EFFECTLOG["EMAIL_BACKEND"]``, by default SMTP, which gets all options."""
+    """Sends through ``EFFECTLOG["EMAIL_BACKEND"]``, by default SMTP, which gets all options.
+
+    That backend's attributes, such as ``port``, can be read and assigned on this one.
+    """
 
     def __init__(self, fail_silently: bool = False, **options: Any) -> None:
         if under_test():  # Django's ``mail.outbox`` takes no options of a mail server.
-            options = {name: value for name, value in options.items() if name == "alias"}
+            options = {name: options[name] for name in options.keys() & {"alias", "_ignore_unknown_kwargs"}}
         self._new = partial(real_backend(), **options)
         self._plain = self._new(fail_silently=True) if fail_silently else self._new()
         self.alias, self.fail_silently = options.get("alias"), fail_silently
+        self._assigned: dict[str, Any] = {}
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "_plain"), name)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        is_real = "_assigned" in vars(self) and not hasattr(type(self), name) and name in dir(self._plain)
+        if is_real:
+            setattr(self._plain, name, value)
+            self._assigned[name] = value
+        if not is_real or name in vars(self):
+            super().__setattr__(name, value)
 
     def open(self) -> Any:
         return None if in_task_body() else self._plain.open()  # A replay must not need the mail server.
@@ -78,7 +95,11 @@ class EmailBackend(BaseEmailBackend):
         return self._plain.send_messages(messages)
 
     def _record(self, message: Any) -> int:
-        mail = Mail(message, self._new())  # Not silent, or a doubt would be hidden.
+        backend = self._new()  # Not silent, or a doubt would be hidden.
+        for name, value in self._assigned.items():
+            if name not in ("fail_silently", "connection"):
+                setattr(backend, name, value)
+        mail = Mail(message, backend)
         try:
             return mail.send()
         except Exception:
@@ -96,6 +117,18 @@ def real_backend() -> Any:
     if path.startswith("effectlog."):
         raise ConfigurationError(f"EFFECTLOG['EMAIL_BACKEND'] must name the backend that sends, not {path}")
     return import_string("django.core.mail.backends.locmem.EmailBackend" if under_test() else path)
+
+
+@checks.register("mail", deploy=True)
+def _check_real_backend(**_: Any) -> list[checks.CheckMessage]:
+    """Django's own check sees only effectlog's backend. It fails a deployment only under ``MAILERS``."""
+    if not _FOR_DEVELOPMENT.match(path := setting("EMAIL_BACKEND", "")):
+        return []
+    problem = f"EFFECTLOG['EMAIL_BACKEND'] is {path}, which delivers no mail."
+    cure = "Name your provider's backend there, or remove that key for SMTP."
+    if mailers().get("default", {}).get("BACKEND", "").startswith("effectlog."):
+        return [checks.Error(problem, cure, id="effectlog.E001")]
+    return [checks.Warning(problem, cure, id="effectlog.W002")]
 
 
 class Mail:

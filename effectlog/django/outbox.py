@@ -4,6 +4,7 @@ Invariant: a mail is sent directly only if it is provably not stored.
 """
 
 import time
+from bisect import insort
 from contextlib import nullcontext, suppress
 from email.utils import parseaddr
 from secrets import token_hex
@@ -48,21 +49,14 @@ class EmailBackend(mail.EmailBackend):
     sending raises StoreError. Within a task, this is ``effectlog.django.mail.EmailBackend``.
     """
 
-    def __getattr__(self, name: str) -> Any:
-        """Return the real backend's attribute, such as ``host``."""
-        return getattr(object.__getattribute__(self, "_plain"), name)
-
     def open(self) -> None:
         """Don't connect, or an outage would reach the caller."""
 
     def _send_outside(self, messages: Any) -> Any:
-        # Some code configures a connection by assignment, as in ``connection.host = ...``.
-        assigned = {name: vars(self)[name] for name in vars(self).keys() & vars(self._plain)}
-        vars(self._plain).update(assigned)
         in_effect = context.place.get() is not None  # It must learn the outcome of its own mail.
         if in_effect or under_test() or is_called_from(_ALERTS):
             return self._plain.send_messages(messages)
-        options = self._new.keywords | assigned
+        options = self._new.keywords | self._assigned
         return sum(self._take(message, options) for message in messages or () if message.recipients())
 
     def _take(self, message: Any, options: dict[str, Any]) -> int:
@@ -129,7 +123,8 @@ class EmailBackend(mail.EmailBackend):
 
         own.on_commit(store_mail, robust=True)
         # Django drops the callbacks behind one that raises, so mail goes first.
-        own.run_on_commit.sort(key=lambda one: getattr(one[1], "__code__", None) is not store_mail.__code__)
+        callbacks, code = own.run_on_commit, store_mail.__code__
+        insort(callbacks, callbacks.pop(), key=lambda one: getattr(one[1], "__code__", None) is not code)
 
     def _send_unless_stored(self, message: Any, error: Exception) -> int:
         if isinstance(error, StoreError) and error.reason is StoreTrouble.OUTCOME_UNKNOWN:

@@ -1,8 +1,11 @@
 """The project's settings, its log, and enqueueing with its transactions."""
 
+import sqlite3
 import sys
+from contextlib import closing, suppress
 from typing import Any
 
+import django
 from django.conf import settings
 from django.db import connection, transaction
 
@@ -37,6 +40,11 @@ def setting(name: str, default: Any = None) -> Any:
     return given.get(name, default)
 
 
+def mailers() -> dict[str, Any]:
+    """Return the setting ``MAILERS``, if Django uses it."""
+    return getattr(settings, "MAILERS", {}) if django.VERSION >= (6, 1) else {}
+
+
 def under_test() -> bool:
     state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)  # Django has no public flag.
     return bool(test_logs) or hasattr(state, "saved_data")
@@ -58,12 +66,24 @@ def get_log() -> EffectLog:
     return current_log() if attempt_or_none() else opened_for_good(configured_log())
 
 
-def open_before_locking(connection: Any, **_: Any) -> None:
-    """Open a log that shares SQLite's file now, because ``atomic()`` may hold the write lock at first use."""
-    if (connection.alias, connection.vendor) == ("default", "sqlite") and not (
-        setting("STORE") or under_test()
-    ):
-        get_log()
+def open_before_locking(connection: Any, *, begins: bool = False, **_: Any) -> None:
+    """Open a log that shares SQLite's file, before this connection takes a lock that opening would wait for.
+
+    Opening waits for other writers too, so it is put off until a transaction ``begins``. Never raises.
+    """
+    with suppress(Exception):  # Django's query must go on. The log's first use meets the same error.
+        shares = (connection.alias, connection.vendor) == ("default", "sqlite") and not setting("STORE")
+        if shares and not under_test() and (begins or _needs_wal_now(connection)):
+            get_log()
+
+
+def _needs_wal_now(connection: Any) -> bool:
+    """Whether the file lacks WAL mode, which any open cursor would block. Raises if the file is in use."""
+    if connection.connection.execute("PRAGMA journal_mode").fetchall() == [("wal",)]:
+        return False
+    with closing(sqlite3.connect(connection.settings_dict["NAME"], timeout=0, uri=True)) as impatient:
+        impatient.execute("BEGIN EXCLUSIVE")
+    return True
 
 
 def enqueue(task: Task[P, Any, Any], /, *args: P.args, **kwargs: P.kwargs) -> str:

@@ -335,7 +335,8 @@ class ListsDoubts(Protocol):
     ) -> list[StoredDoubt]:
         """Return unsettled effects after ``after``, oldest first, optionally filtered by ``operation_id``.
 
-        Unreadable rows are skipped, so only an empty page marks the end of the list.
+        Each has its run's key and correlation id. Unreadable rows are skipped, so only an empty page marks
+        the end of the list.
         """
         ...
 

@@ -332,6 +332,8 @@ class StoredDoubt(Struct):
 
     run: RunRow
     effect: EffectRow
+    idempotency_key: str | None = None
+    correlation_id: str | None = None
 
     @property
     def place(self) -> Place:

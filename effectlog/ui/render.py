@@ -51,6 +51,7 @@ _PAGES = Environment(
     lstrip_blocks=True,
 )
 _PAGES.globals |= {"operation_id": operation_id, "store": "", "needy": ""}
+_PAGES.globals |= {"many_doubts": words.MANY_DOUBTS, "release_many": words.RELEASE_MANY}
 _PAGES.filters |= {
     "stored": _stored,
     "printable": printable,

@@ -296,7 +296,12 @@ class DictStore:
         self, limit: int, *, after: Place | None = None, operation_id: str | None = None
     ) -> list[StoredDoubt]:
         runs = self._shared[0].runs.values()
-        found = [StoredDoubt(run.row, effect) for run in runs for effect in run.effects if effect.unsettled]
+        found = [
+            StoredDoubt(run.row, effect, run.idempotency_key, run.correlation_id)
+            for run in runs
+            for effect in run.effects
+            if effect.unsettled
+        ]
         later = [doubt for doubt in found if doubt.place > (after or FIRST_PLACE)]
         wanted = [doubt for doubt in later if operation_id in (None, doubt.effect.operation_id)]
         return copy.deepcopy(sorted(wanted, key=lambda doubt: doubt.place)[:limit])

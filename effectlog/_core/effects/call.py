@@ -43,7 +43,7 @@ from effectlog._core.effects.sync_or_async import (
 from effectlog._core.effects.transactional import InvokeWithin, after_rollback, check_fits
 from effectlog._core.features.approvals.ask import ask_first, check_unchanged
 from effectlog._core.features.limits.outages import held_back, note_request, note_response
-from effectlog._core.features.limits.slots import is_stale, limit_of, wait_for_slot
+from effectlog._core.features.limits.slots import is_stale, limit_of, passes_own_pause, wait_for_slot
 from effectlog._core.keys import OtherSecretError, operation_id
 from effectlog.errors import EffectFailed, EncodingError, StoreError, StoreTrouble
 from effectlog.store import commands as c
@@ -181,7 +181,9 @@ class Call(CallState):
         attempt, spec = self.attempt, self.spec
         if spec.destination is not None:
             check_task(attempt.task, spec)
-            if await held_back(self, spec.destination):
+            if await held_back(self, spec.own_pause or spec.destination):
+                return False
+            if spec.own_pause is not None and not await passes_own_pause(self, spec.own_pause):
                 return False
         if spec.transactional:
             check_fits(spec, attempt.engine.store)

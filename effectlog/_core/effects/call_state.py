@@ -69,6 +69,8 @@ class CallState:
     """The lane of the rate limit's queue in which this call waited for its slot."""
     probes = False
     """Whether the store admitted the latest request or look-up as the probe of a destination that is down."""
+    probes_own = False
+    """The same for the effect's ``own_pause``."""
     parking: Parking | None = None
     """Kept while the call waits in the worker for a paused destination, which it checks repeatedly."""
     stale = 0

@@ -116,7 +116,7 @@ def doubt_record(doubt: StoredDoubt, log: RunService) -> DoubtRecord:
         effect=effect_record(run, effect, log.codec, owner_gone=True),
         policy=effect.policy,
         account=None if contract is None else contract.account,
-        first_request=_first_request(effect),
+        first_request=utc(first_sent(effect)),
         may_be_alive=effect.executing,
         next_look=utc(run.due_at) if resumes else None,
         look_error=run.error if run.waits_for_doubt else None,
@@ -124,11 +124,14 @@ def doubt_record(doubt: StoredDoubt, log: RunService) -> DoubtRecord:
         how_to_ask=None if contract is None else contract.look_up,
         source=None if contract is None else contract.source,
         choices=tuple(_choices(doubt, contract, clock)),
+        idempotency_key=doubt.idempotency_key,
+        correlation_id=doubt.correlation_id,
     )
 
 
-def _first_request(effect: EffectRow) -> datetime:
-    return utc(effect.started_at if effect.first_request is None else effect.first_request.wall)
+def first_sent(effect: EffectRow) -> float:
+    """Return the time of the first request that has no outcome."""
+    return effect.started_at if effect.first_request is None else effect.first_request.wall
 
 
 _REPEAT = {
@@ -154,7 +157,7 @@ def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> 
         means = "it did not happen: that is recorded; the run stays as it is until 'effectlog retry'"
     else:
         means = "it did not happen: it is sent again, and keeps its operation id"
-    danger = _danger(doubt.effect, contract, clock)
+    danger = danger_of(doubt.effect, clock)
     until = None if danger else _end_of_horizon(doubt.effect, contract)
     because = danger or "the destination deduplicates by that id"
     yield DoubtChoice("not_applied", means, safe=not danger, safe_until=until, because=because)
@@ -173,9 +176,9 @@ def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> 
         )
 
 
-def _danger(effect: EffectRow, contract: Destination | None, clock: Clock) -> str:
+def danger_of(effect: EffectRow, clock: Clock) -> str:
     """Return why a resend might apply the effect twice; empty if the contract rules that out."""
-    if contract is None:
+    if (contract := contract_of(effect)) is None:
         return "no contract says that the destination checks that id"
     if not contract.deduplicates:
         return "a repeat is a second effect"
@@ -191,7 +194,7 @@ def _danger(effect: EffectRow, contract: Destination | None, clock: Clock) -> st
 def _end_of_horizon(effect: EffectRow, contract: Destination | None) -> datetime | None:
     horizon = None if contract is None else contract.send_horizon()
     with suppress(OverflowError):
-        return None if horizon is None else _first_request(effect) + horizon
+        return None if horizon is None else utc(first_sent(effect)) + horizon
     return None
 
 

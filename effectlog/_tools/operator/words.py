@@ -32,6 +32,12 @@ _PHRASES = {
     " (send horizon passed)": "",
     "__main__.": "",
 }
+MANY_DOUBTS = 5
+"""The number of doubts from which ``doctor`` and the web page name the commands for many."""
+RELEASE_MANY = (
+    "If the provider has confirmed that none arrived, or a copy is harmless, 'effectlog resolve --effect "
+    "EFFECT --not-applied --by YOU' prints a plan to send all held ones again"
+)
 
 
 def plain(text: str) -> str:

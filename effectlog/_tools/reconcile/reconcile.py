@@ -16,7 +16,7 @@ from effectlog._base.model import Applied, EffectState
 from effectlog._base.printable import shown
 from effectlog._core.keys import operation_id
 from effectlog._core.keys.identity import OtherSecretError
-from effectlog._core.runs.doubts import DoubtFilter, contract_of, doubts, earlier_results
+from effectlog._core.runs.doubts import DoubtFilter, contract_of, doubts, earlier_results, first_sent
 from effectlog._core.runs.service import RunService
 from effectlog._tools.reconcile.amounts_and_dates import amounts
 from effectlog._tools.reconcile.columns import Columns, Payment
@@ -88,7 +88,7 @@ async def read_journal(log: RunService, which: DoubtFilter, wanted: Wanted) -> J
     }
     ends: list[float | None] = []
     for start in range(0, len(found), _AT_A_TIME):
-        ends += await asyncio.gather(*(_last_request(log, one) for one in found[start : start + _AT_A_TIME]))
+        ends += await asyncio.gather(*(last_request(log, one) for one in found[start : start + _AT_A_TIME]))
     listed = [(one.effect, _payment(log, one.effect), end) for one, end in zip(found, ends, strict=True)]
     return Journal(which, listed, known, good, returned)
 
@@ -194,7 +194,6 @@ def _case(
     effect: EffectRow, last: float | None, which: DoubtFilter, answer: Callable[[Line], Applied | str]
 ) -> Case:
     contract = contract_of(effect)
-    sent_at = effect.started_at if effect.first_request is None else effect.first_request.wall
     return Case(
         effect.run_id,
         effect.key,
@@ -202,14 +201,14 @@ def _case(
         _scope(effect, which),
         effect.operation_id,
         _earlier_ids(effect),
-        first=min(effect.started_at, sent_at),
+        first=min(effect.started_at, first_sent(effect)),
         last=last,
         settle=0.0 if contract is None else contract.settle.total_seconds(),
         answer=answer,
     )
 
 
-async def _last_request(log: RunService, doubt: StoredDoubt) -> float | None:
+async def last_request(log: RunService, doubt: StoredDoubt) -> float | None:
     """Return when the last attempt that sent a request ended, or None if an attempt may still be sending.
 
     An attempt's end time is reliable if its process was known to be dead by then. A process that was only

@@ -980,6 +980,9 @@ WHERE state = 'started' AND (started_at, run_id COLLATE pg_catalog."C", effect_k
   AND ($4::text IS NULL OR operation_id = $4::text)
 ORDER BY started_at, run_id COLLATE pg_catalog."C", effect_key COLLATE pg_catalog."C" LIMIT $5::bigint;
 
+-- name: load_named_runs
+SELECT {run_columns}, idempotency_key, correlation_id FROM {schema}.runs WHERE id = ANY($1::text[]);
+
 -- name: find_outcomes
 -- Sorts by primary key in the database's collation, because pagination only needs a consistent order.
 SELECT {effect_columns} FROM {schema}.effects

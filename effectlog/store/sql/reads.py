@@ -122,7 +122,7 @@ class SqlReads:
 
         async def read(fetch: Fetch) -> list[StoredDoubt]:
             effects = await fetch("find_unsettled", **place, operation_id=operation_id, limit=limit)
-            runs = await fetch("load_runs", sorted({effect[0] for effect in effects}))
+            runs = await fetch("load_named_runs", sorted({effect[0] for effect in effects}))
             return row_mapping.stored_doubts(runs, effects)
 
         return await self._snapshot(read)

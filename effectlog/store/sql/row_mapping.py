@@ -535,11 +535,12 @@ def _summary_from(row: Sequence[Any]) -> StoredSummary:
     )
 
 
-def stored_doubts(runs: Iterable[Sequence[Any]], effects: Iterable[Sequence[Any]]) -> list[StoredDoubt]:
+def stored_doubts(runs: Sequence[Sequence[Any]], effects: Iterable[Sequence[Any]]) -> list[StoredDoubt]:
     """Pair each effect with its run's row, keeping the effects' order and skipping unreadable rows."""
-    found = {run.id: run for run in readable(run_from, runs)}
+    found = {run.id: run for run in readable(run_from, (row[:-2] for row in runs))}
+    names = {row[0]: row[-2:] for row in runs}
     return [
-        StoredDoubt(found[effect.run_id], effect)
+        StoredDoubt(found[effect.run_id], effect, *names[effect.run_id])
         for effect in readable(effect_from, effects)
         if effect.run_id in found
     ]

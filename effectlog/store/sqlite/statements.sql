@@ -458,6 +458,10 @@ WHERE state = 'started' AND started_at >= :since AND (started_at, run_id, effect
   AND (:operation_id IS NULL OR operation_id = :operation_id)
 ORDER BY started_at, run_id, effect_key LIMIT :limit;
 
+-- name: load_named_runs
+SELECT {run_columns}, idempotency_key, correlation_id
+FROM effectlog_runs WHERE id IN (SELECT value FROM json_each(?));
+
 -- name: find_outcomes
 SELECT {effect_columns} FROM effectlog_effects
 WHERE (run_id, effect_key) > (:run_id, :effect_key)

@@ -28,11 +28,11 @@ commands:
       workers.order.queue, workers.order.queues, workers.pid, workers.reported_at, workers.silent, workers.tasks]
     status: 1
   doubts:
-    list: [account, choices.answer, choices.because, choices.means, choices.safe, choices.safe_until, effect.attempt,
-      effect.destination, effect.error.message, effect.error.traceback, effect.error.type, effect.evidence, effect.final,
-      effect.finished_at, effect.followed_by, effect.in_doubt, effect.key, effect.name, effect.operation_id, effect.requests,
-      effect.resolved_by, effect.result, effect.started_at, effect.state, first_request, how_to_ask, look_error,
-      may_be_alive, next_look, place, policy, repeat, run_id, source, state, task]
+    list: [account, choices.answer, choices.because, choices.means, choices.safe, choices.safe_until, correlation_id,
+      effect.attempt, effect.destination, effect.error.message, effect.error.traceback, effect.error.type, effect.evidence,
+      effect.final, effect.finished_at, effect.followed_by, effect.in_doubt, effect.key, effect.name, effect.operation_id,
+      effect.requests, effect.resolved_by, effect.result, effect.started_at, effect.state, first_request, how_to_ask,
+      idempotency_key, look_error, may_be_alive, next_look, place, policy, repeat, run_id, source, state, task]
     status: 0
   emit:
     list: [args.order, attempts, correlation_id, created_at, dead_letter, due_at, effects, error, finished_at, id,

@@ -149,8 +149,13 @@ reject:
 resolve:
   --applied: [text, optional, EFFECTLOG_RESOLVE_APPLIED]
   --applied-text: [text, optional, EFFECTLOG_RESOLVE_APPLIED_TEXT]
+  --apply: [text, optional, EFFECTLOG_RESOLVE_APPLY]
+  --before: [text, optional, EFFECTLOG_RESOLVE_BEFORE]
   --by: [text, EFFECTLOG_RESOLVE_BY]
   --codec: [text, optional, EFFECTLOG_CODEC]
+  --destination: [text, optional, EFFECTLOG_RESOLVE_DESTINATION]
+  --effect: [text, optional, EFFECTLOG_RESOLVE_EFFECT]
+  --error-contains: [text, optional, EFFECTLOG_RESOLVE_ERROR_CONTAINS]
   --evidence: [text, optional, EFFECTLOG_RESOLVE_EVIDENCE]
   --if-requests: [integer, optional, EFFECTLOG_RESOLVE_IF_REQUESTS]
   --json: [flag, optional, EFFECTLOG_RESOLVE_JSON]
@@ -158,9 +163,10 @@ resolve:
   --module: [text, optional, repeatable, EFFECTLOG_RESOLVE_MODULE]
   --new-operation: [flag, optional, EFFECTLOG_RESOLVE_NEW_OPERATION]
   --not-applied: [flag, optional, EFFECTLOG_RESOLVE_NOT_APPLIED]
+  --since: [text, optional, EFFECTLOG_RESOLVE_SINCE]
   --store: [text, EFFECTLOG_STORE]
   --task: [text, optional]
-  arguments: (run_id, effect_key)
+  arguments: (run_id=..., effect_key=...)
 resume:
   --codec: [text, optional, EFFECTLOG_CODEC]
   --destination: [text, optional, EFFECTLOG_RESUME_DESTINATION]

@@ -12,8 +12,9 @@ from asyncio import CancelledError
 from contextlib import suppress
 from functools import partial
 
-from effectlog._base.contract import Destination
+from effectlog._base.contract import Destination, Verdict
 from effectlog._core.attempt.stop import Over, TimedOut
+from effectlog._core.clients.failures import smtp_codes
 from effectlog._core.clients.read_errors import is_down
 from effectlog._core.context import Request
 from effectlog._core.effects.call_state import CallState
@@ -67,7 +68,8 @@ async def held_back(state: CallState, contract: Destination) -> bool:
 
 def note_request(state: CallState) -> None:
     """Note that a request is in flight, until ``note_response``."""
-    if (contract := state.spec.destination) is not None and contract.pause_after is not None:
+    contract = state.spec.own_pause or state.spec.destination
+    if contract is not None and contract.pause_after is not None:
         count = _count(state, contract)
         with count.lock:
             count.in_flight.add(state)
@@ -78,25 +80,43 @@ def note_response(state: CallState, request: Request, error: BaseException | Non
 
     ``error`` is None after a result or a ``final=`` error. Both are answers.
     """
-    attempt, contract = state.attempt, state.spec.destination
+    contract, own = state.spec.destination, state.spec.own_pause
     if contract is None:
         return False
-    down, count = error is not None and _shows_outage(state, request, error), _count(state, contract)
+    down = error is not None and _shows_outage(state, request, error)
+    _note(state, contract, down=down, probes=state.probes)
+    if own is not None:
+        doubted = _own_outage(state, contract, error, down=down) if isinstance(error, Exception) else down
+        _note(state, own, down=doubted, probes=state.probes_own)
+    return bool(down and state.probes)
+
+
+def _own_outage(
+    state: CallState, contract: Destination, error: Exception, *, down: bool | None
+) -> bool | None:
+    """Like ``_shows_outage``, but only a doubt counts. A refusal is retried, and may concern one mail."""
+    if not isinstance(error, state.spec.not_applied) and contract.classify(error) is not Verdict.NOT_APPLIED:
+        return True
+    # If greylisting prolonged the pause, a backlog would leave at the pace of the probes.
+    return False if state.probes_own and (down is False or any(smtp_codes(error))) else None
+
+
+def _note(state: CallState, contract: Destination, *, down: bool | None, probes: bool) -> None:
+    count = _count(state, contract)
     with count.lock:  # The store gets the pause before any request that was held back.
         count.in_flight.discard(state)
         if down is False:
-            if state.probes or count.paused:
+            if probes or count.paused:
                 _report(state, contract.limit_name, down=False)
             count.failed.clear()
             count.paused = False
         elif down and contract.pause_after is not None:
             if len(count.failed) < contract.pause_after:
-                count.failed.add(attempt.run_id)
+                count.failed.add(state.attempt.run_id)
             count.failed_at = time.monotonic()
             if len(count.failed) >= contract.pause_after:
                 count.paused = True
                 _report(state, contract.limit_name, down=True)
-    return bool(down and state.probes)
 
 
 def _shows_outage(state: CallState, request: Request, error: BaseException) -> bool | None:

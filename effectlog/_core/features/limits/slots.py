@@ -19,10 +19,10 @@ from effectlog._core.clients.read_errors import slow_down_delay_of
 from effectlog._core.decorators.registry import rank_of, registered
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.parking import LONGEST_BESIDE, PARK_AFTER, blocked, park
-from effectlog._core.effects.sync_or_async import ShieldedCommit, Sleep
+from effectlog._core.effects.sync_or_async import Commit, ShieldedCommit, Sleep
 from effectlog._core.effects.waits import store_now
 from effectlog.store import commands as c
-from effectlog.store.rules.rate_limits import AGAIN
+from effectlog.store.rules.rate_limits import AGAIN, URGENT
 
 _SINCE = time.time()
 """Roughly when this process opened its stores. If processes disagree on a rate, the newer process wins."""
@@ -52,9 +52,11 @@ class _ShieldedSleep(Sleep):
     shielded = True
 
 
-async def wait_for_slot(state: CallState, turn: c.Turn, sleep: type[Sleep] = Sleep) -> None:
-    """Wait until the call may check the rate limit again."""
-    attempt, contract = state.attempt, state.spec.destination
+async def wait_for_slot(
+    state: CallState, turn: c.Turn, sleep: type[Sleep] = Sleep, *, of: Destination | None = None
+) -> None:
+    """Wait until the call may check the rate limit again, by default that of its destination."""
+    attempt, contract = state.attempt, of or state.spec.destination
     assert contract is not None  # noqa: S101 - only a contract has a rate limit
     state.lane = turn.lane
     name, parking = contract.limit_name, state.parking or Parking(attempt, own_calls=1)
@@ -148,6 +150,20 @@ async def count_look_up(state: CallState) -> bool:
         await wait_for_slot(state, outcome.turn, Sleep if outcome.turn.stopped else _ShieldedSleep)
         return False
     state.lane, state.parking, state.probes = None, None, isinstance(outcome, c.Probing)
+    return True
+
+
+async def passes_own_pause(state: CallState, pause: Destination) -> bool:
+    """Check an effect's ``own_pause``. Return False after a wait: the caller must then start over.
+
+    The *started* record checks only one limit, which is the destination's.
+    """
+    outcome = await Commit(state.attempt, c.CountLookUp(c.Limit(pause.limit_name, lane=URGENT)), acts=False)
+    if isinstance(outcome, c.Refused) and outcome.turn is not None:
+        await wait_for_slot(state, outcome.turn, of=pause)
+        state.lane = None  # It is no lane of the destination's queue.
+        return False
+    state.probes_own = isinstance(outcome, c.Probing)
     return True
 
 
