@@ -71,9 +71,10 @@ def open_before_locking(connection: Any, *, begins: bool = False, **_: Any) -> N
 
     Opening waits for other writers too, so it is put off until a transaction ``begins``. Never raises.
     """
+    is_path = connection.vendor == "sqlite" and not str(connection.settings_dict["NAME"]).startswith("file:")
     with suppress(Exception):  # Django's query must go on. The log's first use meets the same error.
-        shares = (connection.alias, connection.vendor) == ("default", "sqlite") and not setting("STORE")
-        if shares and not under_test() and (begins or _needs_wal_now(connection)):
+        shares = is_path and connection.alias == "default" and not (setting("STORE") or under_test())
+        if shares and (begins or _needs_wal_now(connection)):
             get_log()
 
 
@@ -81,7 +82,7 @@ def _needs_wal_now(connection: Any) -> bool:
     """Whether the file lacks WAL mode, which any open cursor would block. Raises if the file is in use."""
     if connection.connection.execute("PRAGMA journal_mode").fetchall() == [("wal",)]:
         return False
-    with closing(sqlite3.connect(connection.settings_dict["NAME"], timeout=0, uri=True)) as impatient:
+    with closing(sqlite3.connect(connection.settings_dict["NAME"], timeout=0)) as impatient:
         impatient.execute("BEGIN EXCLUSIVE")
     return True
 

@@ -28,7 +28,7 @@ from asgiref.sync import sync_to_async
 from asgiref.testing import ApplicationCommunicator
 from django.conf import settings
 from django.core.handlers.asgi import ASGIHandler
-from django.core.mail import EmailMessage, EmailMultiAlternatives, mail_admins, send_mail
+from django.core.mail import EmailMessage, EmailMultiAlternatives, get_connection, mail_admins, send_mail
 from django.http import HttpResponse
 from django.test import Client, override_settings
 from django.urls import path
@@ -126,6 +126,36 @@ def store(tmp_path):
 def log(store):
     with EffectLog(store) as opened:
         yield opened
+
+
+@pytest.mark.parametrize("in_task", [True, False])
+def test_an_assigned_port_is_read_back_and_gets_the_mail(log, server, in_task):
+    def send():
+        connection = get_connection()
+        assert (connection.port, connection.connection) == (down.getsockname()[1], None)
+        connection.port, connection.connection = port, None
+        with connection:
+            assert (connection.port, connection.connection is None) == (port, in_task)
+            EmailMessage("Statement", "a", to=ANN, connection=connection).send()
+
+    port = settings.EMAIL_PORT
+    with socket.socket() as down:
+        down.bind(("127.0.0.1", 0))
+        with override_settings(EMAIL_PORT=down.getsockname()[1]):
+            if in_task:
+                assert "the end" in attempt(log, send)
+            else:
+                send()
+    assert (server.sent, server.greeted) == (["a"], 1)
+
+
+def test_an_assigned_fail_silently_hides_no_doubt_of_a_task(log, server):
+    def send():
+        (connection := get_connection()).fail_silently = True
+        assert EmailMessage("Statement", "lost", to=ANN, connection=connection).send() == 0
+
+    attempt(log, send)
+    assert (server.sent, len(log.sync.list_doubts())) == (["lost"], 1)
 
 
 def warned(caught, text="X-Effect-Key"):

@@ -12,7 +12,7 @@ import subprocess
 import sys
 import time
 import warnings
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from datetime import datetime
 from email import message_from_bytes
 from email.message import MIMEPart
@@ -36,6 +36,8 @@ from django.db import connection, transaction
 from django.test import override_settings
 from django.utils import timezone, translation
 from django.utils.log import AdminEmailHandler
+from django_ses import botocore_supports_tenants
+from django_ses.signals import message_sent
 from mail_providers import ACCEPTED, ANN, provider
 
 from effectlog import (
@@ -50,12 +52,14 @@ from effectlog import (
 )
 from effectlog._core.context import hooks
 from effectlog.django import get_log, project
+from effectlog.django._mail_copy import runs_other_code
 from effectlog.store.commands import CreateRuns
 from effectlog.store.sqlite import SqliteStore
 from effectlog.ui import asgi
 from effectlog.ui.embedded import answer
 
 SMTP, SHOP = "django.core.mail.backends.smtp.EmailBackend", "shop@example.com"
+OUTBOX = "effectlog.django.outbox.EmailBackend"
 STORE = os.environ.get("POSTGRES", "default.db")
 DATABASES = {
     one: {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{one}.db"} for one in ("default", "other")
@@ -66,7 +70,7 @@ if (url := urlsplit(STORE)).scheme:
 settings.configure(
     INSTALLED_APPS=["effectlog.django"],
     DATABASES=DATABASES,
-    EMAIL_BACKEND="effectlog.django.outbox.EmailBackend",
+    EMAIL_BACKEND=OUTBOX,
     EMAIL_HOST="127.0.0.1",
     USE_TZ=True,
     SECRET_KEY="for error reports",
@@ -401,6 +405,15 @@ def test_a_connection_to_another_server_sends_at_once(server):
     assert (usual.tries, server.recipients) == ([], ANN * 2)
 
 
+def test_an_attribute_of_a_subclass_is_no_option_of_the_connection():
+    class Counting(type(get_connection())):
+        def send_messages(self, messages):
+            self.last = messages
+            return super().send_messages(messages)
+
+    assert (mail(connection=Counting()), states()) == (1, ["pending"])
+
+
 def test_an_opened_connection_needs_no_server():
     with socket.socket() as down:
         down.bind(("127.0.0.1", 0))
@@ -477,15 +490,49 @@ def test_a_change_of_provider_sends_no_copy_to_those_who_have_the_mail(log):
         assert (work(), requests) == (["succeeded", "failed"], [])
 
 
-def test_django_ses_is_retried_in_an_outage_but_not_after_a_lost_answer(log):
-    @contextmanager
-    def ses(status):
-        keys = {f"AWS_SES_{name}": "local" for name in ("ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "REGION_NAME")}
-        with provider("ses", status) as requests, override_settings(AWS_SES_AUTO_THROTTLE=None, **keys):
-            settings.AWS_SES_REGION_ENDPOINT_URL = settings.ANYMAIL["SES_API_URL"]
-            settings.USE_SES_V2, settings.EFFECTLOG = True, {"EMAIL_BACKEND": "django_ses.SESBackend"}
-            yield requests
+@contextmanager
+def ses(status):
+    keys = {f"AWS_SES_{name}": "local" for name in ("ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "REGION_NAME")}
+    with provider("ses", status) as requests, override_settings(AWS_SES_AUTO_THROTTLE=None, **keys):
+        settings.AWS_SES_REGION_ENDPOINT_URL = settings.ANYMAIL["SES_API_URL"]
+        settings.USE_SES_V2, settings.EFFECTLOG = True, {"EMAIL_BACKEND": "django_ses.SESBackend"}
+        yield requests
 
+
+def test_django_ses_stores_a_mail_that_refers_to_its_request():
+    with ses(200) as requests, override_settings(AWS_SES_CONFIGURATION_SET="shop"):
+        rich(Templated).send()
+        assert (requests[:], work(), len(requests)) == ([], ["succeeded"], 1)
+
+
+@pytest.mark.parametrize(
+    "reader", ["receiver", "CONFIGURATION_SET", *["TENANT"] * botocore_supports_tenants()]
+)
+def test_django_ses_sends_at_once_if_other_code_may_read_the_request(reader):
+    seen = []
+
+    def read(message, **_):
+        seen.append(message.request)
+        return "shop"
+
+    if reader == "receiver":
+        message_sent.connect(read)
+    with (
+        ses(200) as requests,
+        override_settings(**{f"AWS_SES_{reader.upper()}": read}),
+        sent_at_once("'request'"),
+    ):
+        Templated(to=ANN).send()
+    message_sent.disconnect(read)
+    assert (seen, len(requests)) == ([Templated.request], 1)
+
+
+def test_the_blacklist_of_django_ses_counts_as_code_that_reads_a_table():
+    with ses(200), override_settings(AWS_SES_USE_BLACKLIST=True):
+        assert runs_other_code(get_connection("django_ses.SESBackend"))
+
+
+def test_django_ses_is_retried_in_an_outage_but_not_after_a_lost_answer(log):
     with ses(None), log.worker():
         mail()
         until(lambda: log.list_runs()[0].error)
@@ -496,6 +543,28 @@ def test_django_ses_is_retried_in_an_outage_but_not_after_a_lost_answer(log):
 
 
 if django.VERSION >= (6, 1):
+
+    @pytest.mark.parametrize("way", ["to MAILERS", "and back"])
+    def test_a_worker_sends_the_mail_that_was_stored_before_a_move(server, way):
+        with listening() as other:
+            options = {"host": "127.0.0.1", "port": server.port}
+            moved = override_settings(MAILERS={"default": {"BACKEND": OUTBOX, "OPTIONS": options}})
+            with moved if way == "and back" else nullcontext():
+                mail()
+            with moved if way == "to MAILERS" else nullcontext():
+                assert work() == ["succeeded"]
+        assert (server if way == "to MAILERS" else other).recipients == ANN
+
+    def test_a_silent_mail_of_a_test_works_with_mailers(monkeypatch):
+        monkeypatch.setattr(project, "test_logs", [get_log()])
+        with override_settings(MAILERS={"default": {"BACKEND": OUTBOX, "OPTIONS": {"host": "nowhere"}}}):
+            assert mail(fail_silently=True) == 1
+        assert django.core.mail.outbox.pop().to == ANN
+
+    @pytest.mark.parametrize("ours", [OUTBOX, "effectlog.django.mail.EmailBackend"])
+    def test_the_console_fails_a_deployment_as_it_does_without_effectlog(ours):
+        with override_settings(MAILERS={"default": {"BACKEND": ours}}):
+            assert deploy_checks("console") == [("effectlog.E001", True)]
 
     def test_a_worker_uses_the_mailers_options_but_is_never_silent(server):
         with listening() as other:
@@ -524,6 +593,40 @@ def test_a_check_warns_of_deferred_transactions_in_the_stores_file(monkeypatch):
         assert run_checks() == []
     monkeypatch.setitem(connection.settings_dict["OPTIONS"], "transaction_mode", "immediate")
     assert run_checks() == []
+
+
+def deploy_checks(backend):
+    with override_settings(EFFECTLOG={"EMAIL_BACKEND": f"django.core.mail.backends.{backend}.EmailBackend"}):
+        assert run_checks(tags=["mail"]) == []
+        return [
+            (one.id, one.is_serious()) for one in run_checks(tags=["mail"], include_deployment_checks=True)
+        ]
+
+
+def test_a_deployment_is_warned_of_a_backend_that_delivers_nothing():
+    assert deploy_checks("smtp") == []
+    for backend in ("console", "dummy", "filebased", "locmem"):
+        assert deploy_checks(backend) == [("effectlog.W002", False)]
+
+
+def test_each_mail_of_a_transaction_looks_at_few_of_the_earlier_callbacks(server):
+    looks = []
+
+    class Callback:
+        __code__ = property(looks.append)
+
+        def __call__(self):
+            assert len(states()) == 3
+
+    with configured(STORE="own.db"):
+        with transaction.atomic():
+            for _ in range(256):
+                transaction.on_commit(Callback())
+            for name in ("ann", "bo", "cy"):
+                mail(f"{name}@example.com")
+        assert len(looks) < 30
+        work(concurrency=1)
+    assert [one[:2] for one in server.recipients] == ["an", "bo", "cy"]
 
 
 def test_a_deferred_sqlite_transaction_that_cannot_write_still_stores_its_mail(server):

@@ -28,8 +28,10 @@ def provider(name, status=200):
             if status:
                 self.send_response(status)
                 self.send_header("Content-Type", "application/json")
+                self.send_header("x-amzn-RequestId", "7")
                 self.end_headers()
-                self.wfile.write(json.dumps(ACCEPTED[name] if status == 200 else {"ErrorCode": 1}).encode())
+                accepted = {"MessageId": "7"} if name == "ses" else ACCEPTED.get(name)
+                self.wfile.write(json.dumps(accepted if status == 200 else {"ErrorCode": 1}).encode())
 
     with HTTPServer(("127.0.0.1", 0), Api, bind_and_activate=False) as api, ExitStack() as stack:
         api.server_bind()

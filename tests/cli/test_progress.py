@@ -78,6 +78,7 @@ def start(terminal):
 
 
 RECONCILE = "reconcile --effect charge --csv bank.csv --id-column id --any-status --by ann --value-column ref --value-type text"
+RELEASE = "resolve --effect charge --not-applied --by ann"
 
 
 @pytest.fixture
@@ -96,8 +97,8 @@ def shop(terminal, monkeypatch):
 
 
 def typed(shop, command):
-    plan = [shop.inside(*RECONCILE.split(), "--json").json["plan"]] if command.endswith("--apply") else []
-    return [*command.split(), *plan]
+    *words, last = command.split()
+    return [*words, last, *([shop.inside(*words, "--json").json["plan"]] if last == "--apply" else [])]
 
 
 @needs_pty
@@ -108,6 +109,7 @@ def typed(shop, command):
         ("erase --correlation ann --yes", r"erasing runs  \[-+\]  0/3.*clearing"),
         ("erase --correlation ann", "finding the runs"),
         (f"{RECONCILE} --apply", r"comparing.*recording answers  \[-+\]  0/1"),
+        (f"{RELEASE} --apply", r"reading the doubts.*recording answers  \[-+\]  0/1"),
         ("backup copy.db", "copying the store"),
         ("backup nowhere/copy.db", "copying the store"),
         ("migrate", "migrating the store"),
@@ -132,7 +134,13 @@ def test_a_terminal_shows_progress_and_is_left_with_what_a_pipe_gets(shop, start
 
 @pytest.mark.parametrize(
     ("command", "count"),
-    [("retry --state failed", 3), ("retry --message no_such", 0), ("cancel --since 1d", 4), (RECONCILE, 2)],
+    [
+        ("retry --state failed", 3),
+        ("retry --message no_such", 0),
+        ("cancel --since 1d", 4),
+        (RECONCILE, 2),
+        (RELEASE, 1),
+    ],
 )
 def test_each_run_or_line_is_counted_once_even_if_it_is_skipped(shop, monkeypatch, command, count):
     steps = []

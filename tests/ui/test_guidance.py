@@ -48,6 +48,17 @@ async def test_the_first_button_is_the_needed_one_in_the_banner(log, desk, call,
     assert 'class="act"' not in (await desk(lambda _, right, __: right == "look").get(path)).text
 
 
+async def test_many_doubts_get_the_command_with_its_condition_and_no_button(log, desk):
+    advice = (
+        "If the provider has confirmed that none arrived, or a copy is harmless, 'effectlog resolve --effect"
+    )
+    for count in range(1, 6):
+        await settled(log, fulfil, f"A-{count}")
+        for path in ("/", "/doubts"):
+            html = (await desk().get(path)).text
+            assert (advice in text_of(html), 'method="post"' in html) == (count == 5, False)
+
+
 @pytest.mark.slow
 async def test_enter_in_a_reason_approves_nothing_and_a_rejection_gets_no_retry(log, site, visit, desk):
     run = await settled(log, pay_out, "DE1", 5)
