@@ -12,7 +12,7 @@ from effectlog._base.model import Applied, NotApplied, RunState
 from effectlog._base.printable import NEXT_CALL, one_line
 from effectlog._core.decorators.registry import declared_effect
 from effectlog._core.runs.doubts import DoubtFilter, Kind, compared
-from effectlog._core.runs.find import moment_of
+from effectlog._core.runs.find import moment_of, unknown_task
 from effectlog._core.runs.resolve import decision, effect_of
 from effectlog._tools.operator.doubts import like_earlier
 from effectlog._tools.reconcile.plan import Plan
@@ -178,7 +178,10 @@ def _release(cli: Invocation, chosen: Selection, plan_id: str | None, by: str, e
 
     async def look(log: EffectLog) -> tuple[Plan, str]:
         found = await plan_release(log.run_service, chosen, progress.advance)
-        return found, "" if found.answers or found.left else await nothing_found(log)
+        if found.answers or found.left:
+            return found, ""
+        unknown = chosen.task and await unknown_task(log.run_service, chosen.task)
+        return found, one_line(unknown) if unknown else await nothing_found(log)
 
     with Progress("reading the doubts") as progress:
         found, nothing = cli.read(look)

@@ -1,5 +1,6 @@
 """The store's address, from the settings of Django's default database."""
 
+import re
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -11,6 +12,11 @@ from effectlog.store.postgres_url import KEYWORDS, DerivedUrl
 
 def default_database(given: dict[str, Any]) -> Any:
     if connection.vendor == "sqlite":
+        if re.search(r"(?i)journal_mode\s*=\W*(?!wal)\w", given["OPTIONS"].get("init_command", "")):
+            raise ConfigurationError(  # Each new connection of Django's would fail to leave WAL mode.
+                "the database's init_command turns off WAL mode, which effectlog needs, so no store was opened; "
+                "name another file in EFFECTLOG['STORE']"
+            )
         return given["NAME"]
     if connection.vendor != "postgresql":
         raise ConfigurationError(f"effectlog can't store runs in {connection.vendor}; set EFFECTLOG['STORE']")

@@ -30,7 +30,7 @@ from effectlog.django.open_transaction import (
     open_transaction,
     prepare_connection,
 )
-from effectlog.django.project import get_log, open_before_locking, setting, test_logs, under_test
+from effectlog.django.project import get_log, setting, test_logs, under_test
 from effectlog.django.store_per_test import follow_test_runner
 from effectlog.django.testing import lending
 from effectlog.errors import ConfigurationError
@@ -54,7 +54,6 @@ class EffectlogConfig(AppConfig):
         for one in connections.all(initialized_only=True):
             if one.connection is not None:  # An earlier app has queried.
                 prepare_connection(one)
-        connection_created.connect(open_before_locking)
         _declare_mail()
         autodiscover_modules("tasks")
 

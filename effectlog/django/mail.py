@@ -65,11 +65,11 @@ class EmailBackend(BaseEmailBackend):
         return getattr(object.__getattribute__(self, "_plain"), name)
 
     def __setattr__(self, name: str, value: Any) -> None:
-        is_real = "_assigned" in vars(self) and not hasattr(type(self), name) and name in dir(self._plain)
+        is_real = "_assigned" in vars(self) and name in dir(self._plain) and not hasattr(EmailBackend, name)
         if is_real:
             setattr(self._plain, name, value)
-            self._assigned[name] = value
-        if not is_real or name in vars(self):
+            self._assigned = self._assigned | {name: value}  # A copy of this backend shares the old one.
+        if not is_real or name in dir(self):
             super().__setattr__(name, value)
 
     def open(self) -> Any:

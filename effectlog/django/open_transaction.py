@@ -26,7 +26,8 @@ from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.engine.engine import Runtime
 from effectlog._core.features.once.marks import joined_runs
 from effectlog._core.runs.plain_call import AFTER_ATOMIC
-from effectlog.django.project import open_before_locking, under_test
+from effectlog.django._early_open import open_before
+from effectlog.django.project import under_test
 from effectlog.store import caller_locks
 
 _LOOK_EVERY = 0.25
@@ -81,8 +82,8 @@ def _note_statement(execute: Any, sql: Any, params: Any, many: bool, context: di
     if not getattr(connection.connection, "in_transaction", True):
         # On SQLite, this count tells a write from ``BEGIN IMMEDIATE``, which takes the same lock.
         connection.effectlog_changes = connection.connection.total_changes
-        if not connection.autocommit or str(sql).startswith("BEGIN"):
-            open_before_locking(connection, begins=True)
+    if connection.vendor == "sqlite":
+        open_before(connection, sql)
     callers = getattr(attempt := attempt_or_none(), "callers", ())
     for caller in callers:
         caller.warn_of_query(attempt)

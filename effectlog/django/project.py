@@ -1,8 +1,6 @@
 """The project's settings, its log, and enqueueing with its transactions."""
 
-import sqlite3
 import sys
-from contextlib import closing, suppress
 from typing import Any
 
 import django
@@ -64,27 +62,6 @@ def get_log() -> EffectLog:
     if under_test() and users_code().co_name == "<module>":  # A test's first request imports the views.
         kept.setdefault(None, set())
     return current_log() if attempt_or_none() else opened_for_good(configured_log())
-
-
-def open_before_locking(connection: Any, *, begins: bool = False, **_: Any) -> None:
-    """Open a log that shares SQLite's file, before this connection takes a lock that opening would wait for.
-
-    Opening waits for other writers too, so it is put off until a transaction ``begins``. Never raises.
-    """
-    is_path = connection.vendor == "sqlite" and not str(connection.settings_dict["NAME"]).startswith("file:")
-    with suppress(Exception):  # Django's query must go on. The log's first use meets the same error.
-        shares = is_path and connection.alias == "default" and not (setting("STORE") or under_test())
-        if shares and (begins or _needs_wal_now(connection)):
-            get_log()
-
-
-def _needs_wal_now(connection: Any) -> bool:
-    """Whether the file lacks WAL mode, which any open cursor would block. Raises if the file is in use."""
-    if connection.connection.execute("PRAGMA journal_mode").fetchall() == [("wal",)]:
-        return False
-    with closing(sqlite3.connect(connection.settings_dict["NAME"], timeout=0)) as impatient:
-        impatient.execute("BEGIN EXCLUSIVE")
-    return True
 
 
 def enqueue(task: Task[P, Any, Any], /, *args: P.args, **kwargs: P.kwargs) -> str:

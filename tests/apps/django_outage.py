@@ -35,7 +35,7 @@ POSTMARK = {"EMAIL_BACKEND": "anymail.backends.postmark.EmailBackend"}
 HOUR = 3600
 ACTIVE = ("pending", "waiting", "running")
 TIMES = {
-    "runs": "due_at waits_since",
+    "runs": "due_at",
     "limits": "full_at paused_until urgent_at again_at new_at down_since stopped_until asked_until",
 }
 
@@ -84,7 +84,7 @@ def api():
 
 @pytest.fixture(autouse=True)
 def log():
-    yield (opened := get_log().sync)
+    yield get_log().sync
     get_log()._runtime.failures.clear()
     execute(*(f"DELETE FROM {{}}{table}" for table in ("effects", "attempts", "marks", "runs", "limits")))
 

@@ -414,6 +414,19 @@ def test_an_attribute_of_a_subclass_is_no_option_of_the_connection():
     assert (mail(connection=Counting()), states()) == (1, ["pending"])
 
 
+def test_a_subclass_may_assign_the_port_that_it_declares(server):
+    class Elsewhere(type(get_connection())):
+        port = None
+
+        def __init__(self):
+            super().__init__()
+            self.port = server.port
+
+    with listening(), sent_at_once("its own port"):
+        mail(connection=(own := Elsewhere()))
+    assert (own.port, server.recipients) == (server.port, ANN)
+
+
 def test_an_opened_connection_needs_no_server():
     with socket.socket() as down:
         down.bind(("127.0.0.1", 0))
@@ -618,7 +631,7 @@ def test_each_mail_of_a_transaction_looks_at_few_of_the_earlier_callbacks(server
         def __call__(self):
             assert len(states()) == 3
 
-    with configured(STORE="own.db"):
+    with configured(STORE="callbacks.db"):
         with transaction.atomic():
             for _ in range(256):
                 transaction.on_commit(Callback())

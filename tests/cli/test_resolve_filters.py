@@ -38,8 +38,8 @@ def send(invoice: str) -> int:
     return 1
 
 
-def sender(name: str, destination: Destination | None, in_doubt: str = "hold"):
-    return effect(key=name, name=f"filters.{name}", destination=destination, in_doubt=in_doubt)(send)
+def sender(name: str, destination: Destination | None, in_doubt: str = "hold", **more):
+    return effect(key=name, name=f"filters.{name}", destination=destination, in_doubt=in_doubt, **more)(send)
 
 
 @effect(
@@ -59,6 +59,11 @@ EFFECTS = {
 
 @durable_task(name="filters.settle", key="invoice:{invoice}", retry=Retry(max_attempts=2, delay=0))
 def settle(invoice: str, by: str = "pay") -> int:
+    return EFFECTS[by](invoice)
+
+
+@durable_task(name="filters.settle_once", key="once:{invoice}", retry=Retry(max_attempts=1))
+def settle_once(invoice: str, by: str) -> int:
     return EFFECTS[by](invoice)
 
 
@@ -135,6 +140,7 @@ def test_the_plan_counts_the_doubts_and_only_its_id_sends_each_once_more(each_st
         ("--effect pay --task called", ""),
         ("--effect pay --since 1h", "lines called"),
         ("--effect pay --before 1h", "old"),
+        ("--effect pay --before 1970-01-01T00:00Z", ""),
         ("--effect pay --since 3h --before 1h --error-contains 504", ""),
         ("--effect pay --error-contains 'response 503'", "old called"),
         ("--effect pay --error-contains 'ConnectionError: response 504 timed out'", "lines"),
@@ -272,8 +278,22 @@ def test_several_open_requests_are_left_unless_the_filters_cover_them_all(termin
     assert planned(terminal, *BANK, "--before", datetime.now(UTC).isoformat()) == (["invoice:A-1"], {})
 
 
+@pytest.mark.parametrize("last", ["doubt", "refusal"])
+def test_an_error_selects_only_if_its_own_request_is_in_doubt(terminal, monkeypatch, last):
+    bank = Destination("bank/v3", on_repeat="ignores", settle=0)
+    refused, held = sender("resent", bank, "resend", not_applied=ConnectionError), sender("resent", bank)
+    steps = [EFFECTS["resent"], refused, held] if last == "refusal" else [refused, held]
+    for step in steps:
+        monkeypatch.setitem(EFFECTS, "resent", step)
+        terminal.inside("retry", "--state", "failed")
+        doubt(terminal, "A-1", task=settle_once, by="resent")
+    found, left = planned(terminal, *BANK, "--error-contains", "503")
+    assert (len(found), len(left), requests["A-1"]) == (last == "doubt", last == "refusal", 2)
+
+
 def test_a_wrong_name_shows_what_else_is_in_doubt(terminal):
     doubt(terminal, "A-1")
+    assert "did you mean" in resolve(terminal, *BANK, "--task", "settle").out
     assert "other doubts: 1 of filters.pay at bank/v1" in resolve(terminal, "--destination", "bnak").out
 
 

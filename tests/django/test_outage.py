@@ -11,7 +11,7 @@ LONG = [pytest.mark.long, pytest.mark.timeout(900)]
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.gate_runs("unavailable-sqlite", "timeouts-postgres")
+@pytest.mark.gate_runs("unavailable-sqlite", "timeouts-postgres", "under_resend-sqlite")
 @pytest.mark.parametrize("store", ["sqlite", "postgres"])
 @pytest.mark.parametrize(
     "case",

@@ -8,6 +8,7 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
+import django
 import pytest
 
 from effectlog import EffectLog
@@ -34,7 +35,10 @@ def read():
 def send():
     mail.send_mail("Hello", "", "shop@example.com", ["ann@example.com"])
 """
-READS = "read()\nwith transaction.atomic(): read()\n"
+READS = "read()\nwith transaction.atomic(), transaction.atomic(): read()\n"
+OPEN_CURSOR = "rows = connection.cursor().execute('SELECT * FROM orders'); rows.fetchone()"
+ATOMIC_WRITE = "with transaction.atomic(): connection.cursor().execute('DELETE FROM orders')"
+BUSY = "import sqlite3; other = sqlite3.connect('db.sqlite3'); other.execute('BEGIN IMMEDIATE')\n"
 
 
 @pytest.fixture
@@ -54,24 +58,30 @@ def run(database: Path, code: str, *, first: str = "", name: str = "db.sqlite3",
 
 
 @pytest.mark.parametrize("is_a_store", [True, False])
-def test_a_read_beside_a_long_write_does_not_open_the_log(database: Path, is_a_store: bool) -> None:
+def test_reads_beside_a_long_write_do_not_wait_to_open_the_log(database: Path, is_a_store: bool) -> None:
     if is_a_store:
         run(database, "read()")
     with closing(sqlite3.connect(database)) as other:
         other.execute("INSERT INTO orders VALUES (4)")
-        assert run(database, "read(); assert not sys.modules['effectlog.django.project'].logs") == ""
+        assert run(database, f"{READS}assert not sys.modules['effectlog.django.project'].logs") == ""
 
 
-@pytest.mark.slow
-def test_a_transaction_that_only_reads_outlasts_a_long_write(database: Path) -> None:
+def test_a_write_beside_an_open_cursor_works_although_opening_writes_too(database: Path) -> None:
     run(database, "read()")
-    with closing(sqlite3.connect(database)) as other:
-        other.execute("INSERT INTO orders VALUES (4)")
-        assert run(database, READS) == ""
+    subscriber = "import effectlog\n@effectlog.durable_task(on='paid')\ndef ship(order): ...\n"
+    run(database, f"{subscriber}{OPEN_CURSOR}\n{ATOMIC_WRITE}")
+
+
+if django.VERSION >= (5, 1):
+
+    def test_a_database_that_turns_off_wal_mode_needs_a_store_of_its_own(database: Path) -> None:
+        code = "connection.settings_dict['OPTIONS']['init_command'] = 'PRAGMA journal_mode = DELETE'\n"
+        code += "read(); send(); connection.close(); read()"
+        assert "name another file in EFFECTLOG['STORE']" in run(database, code)
+        assert "Subject:" not in run(database, code, STORE="runs.db")
 
 
 def test_under_gevent_queries_work_and_mail_is_sent_at_once(database: Path) -> None:
-    pytest.importorskip("gevent")
     output = run(database, f"{READS}send()", first="from gevent import monkey; monkey.patch_all()")
     assert ("Subject: Hello" in output, "gevent has patched" in output) == (True, True)
 
@@ -84,17 +94,20 @@ def test_a_read_only_database_can_be_read_and_stays_as_it_is(database: Path, nam
     assert ([*database.parent.iterdir()], database.read_bytes()) == ([database], before)
 
 
-@pytest.mark.parametrize("wrong", [{"STOR": "runs.db"}, {"OPTIONS": {"leese": 5}}])
+@pytest.mark.parametrize("wrong", [{"STOR": "runs.db"}, {"OPTIONS": {"leese": 5}}], ids=["key", "option"])
 def test_a_wrong_setting_fails_only_the_use_of_effectlog(database: Path, wrong: dict[str, object]) -> None:
     use = "import pytest, effectlog.django\nwith pytest.raises(Exception, match='STOR|leese'): "
     run(database, f"settings.EFFECTLOG = {wrong}\n{READS}{use}effectlog.django.get_log()")
 
 
 FIRST_MAILS = {
-    "atomic": "with transaction.atomic(): connection.cursor().execute('DELETE FROM orders'); send()",
+    "atomic": f"{ATOMIC_WRITE}; send()",
     "manual": "transaction.set_autocommit(False); connection.cursor().execute('DELETE FROM orders'); send()\n"
     "transaction.commit()",
-    "cursor": "rows = connection.cursor().execute('SELECT * FROM orders'); rows.fetchone(); send()",
+    "cursor": f"{OPEN_CURSOR}; send()",
+    "cursor, after a busy start": f"{BUSY}read(); other.close(); {OPEN_CURSOR}; send()",
+    "atomic, in a busy start": f"{BUSY}with transaction.atomic():\n"
+    "    other.close(); connection.cursor().execute('DELETE FROM orders'); send()",
 }
 
 

@@ -37,7 +37,8 @@ class Selection(Struct, frozen=True):
 
     def takes(self, doubt: StoredDoubt) -> bool:
         # Not ``started_at``: after an earlier release, that is the time of a request that is settled.
-        in_time = (self.since or -math.inf) <= first_sent(doubt.effect) < (self.before or math.inf)
+        sent = first_sent(doubt.effect)
+        in_time = (self.since is None or sent >= self.since) and (self.before is None or sent < self.before)
         has_text = one_line(self.error_contains or "") in _error_of(doubt.effect)
         return in_time and has_text and self.task in (None, doubt.run.task)
 
@@ -71,8 +72,8 @@ async def _why_left(log: RunService, doubt: StoredDoubt, chosen: Selection) -> s
         return f"its run is {doubt.run.state}, not held"
     if effect.error is not None and effect.error.type == UNFIT_ANSWER:
         return "someone has answered that it happened, but with an unfit result"
-    if several and chosen.error_contains is not None:
-        return "several requests are in doubt, and the error describes only the last"
+    if chosen.error_contains is not None and (several or await _was_resent(log, effect)):
+        return "the error describes only the last of several requests"
     if (
         several
         and chosen.before is not None
@@ -80,6 +81,12 @@ async def _why_left(log: RunService, doubt: StoredDoubt, chosen: Selection) -> s
     ):
         return "several requests are in doubt, and the last may be later than --before"
     return ""
+
+
+async def _was_resent(log: RunService, effect: EffectRow) -> bool:
+    """Whether a later attempt has sent a request while the effect was in doubt, even one that was refused."""
+    attempts = (await log.stored(effect.run_id)).attempts if effect.requests > 1 else []
+    return any(one.number == effect.attempt and one.started_at > first_sent(effect) for one in attempts)
 
 
 def _error_of(effect: EffectRow) -> str:
