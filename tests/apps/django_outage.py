@@ -263,6 +263,22 @@ def test_any_doubt_counts_and_a_refusal_between_two_changes_nothing(api, statuse
     assert 5 <= counts()["held"] <= 9
 
 
+def test_the_manuals_retry_sends_the_mail_that_a_quota_refused(monkeypatch):
+    async def over_quota(*_):
+        return "550 5.4.5 Daily user sending limit exceeded"
+
+    with monkeypatch.context() as patch:
+        patch.setattr("django_outbox.Server.handle_DATA", over_quota)
+        with listening():
+            addresses = backlog(8)
+            work_for(0)
+    assert (states(), pauses()) == (["failed"] * 8, [])
+    follow(re.findall("`(effectlog retry .*?)`", PAGE)[0])
+    with listening() as server:
+        work_for(0)
+    assert sorted(server.recipients) == addresses
+
+
 def test_greylisted_recipients_pause_nothing():
     with listening() as server:
         addresses = backlog(12, "busy")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import threading
 from collections.abc import Iterator
 from email import message_from_bytes
 from email.message import Message
@@ -37,6 +38,8 @@ class Mailbox:
         self.tries: list[str] = []
         self.silent = False
         """Accept mail, but give no answer until the sender hangs up."""
+        self.may_answer = threading.Event()
+        self.may_answer.set()
 
     async def handle_DATA(self, server: Any, _session: Any, envelope: Any) -> str:
         (to,) = envelope.rcpt_tos
@@ -47,6 +50,8 @@ class Mailbox:
         self.mails.append(message_from_bytes(envelope.content))
         if self.silent:
             await asyncio.Event().wait()
+        while not self.may_answer.is_set():
+            await asyncio.sleep(0.01)
         if "lost" in to and first:
             server.transport.abort()
         return "250 OK"

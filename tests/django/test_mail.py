@@ -1,7 +1,11 @@
 """Mail through real sockets. The cases are in ``django_mails`` and ``django_outbox``."""
 
+import re
+import signal
+import sys
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 from django_project import Project, read_until
@@ -45,6 +49,24 @@ def test_after_switching_back_a_worker_that_names_the_outbox_sends_and_purges_th
             log.sync.get_run(run.id).result(60)
         with project.started(*command):
             eventually_sync(lambda: not log.sync.list_runs(), interval=0.05)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the command timeout")
+def test_a_worker_under_crons_timeout_finishes_the_mail_in_flight(project: Project, mailbox: Any) -> None:
+    project.run("manage.py", "shell", "-c", SEND)
+    mailbox.may_answer.clear()
+    page = (Path(__file__).parents[2] / "docs" / "outbox.md").read_text(encoding="utf-8")
+    (words,) = (one.split() for one in re.findall("`(timeout .* effectlog_worker)`", page))
+    words.insert(words.index("manage.py"), sys.executable)
+    with project.started("-c", f"import os; os.execvp('timeout', {words})") as worker:
+        eventually_sync(lambda: mailbox.mails)
+        worker.send_signal(signal.SIGALRM)  # The 55 seconds are over.
+        read_until(worker, "drain")
+        mailbox.may_answer.set()
+        worker.communicate(timeout=60)
+    with EffectLog(project.store) as log:
+        assert ([run.state for run in log.sync.list_runs()], len(mailbox.mails)) == (["succeeded"], 1)
 
 
 @pytest.mark.slow
