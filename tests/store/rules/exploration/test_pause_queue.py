@@ -8,7 +8,7 @@ from store.rules.exploration.pause_queue import BANK, Queue, search
 from store.rules.exploration.scopes import STOPPED
 from store.rules.exploration.search import Search
 
-from effectlog._core.features.limits.outages import note_response
+from effectlog._core.features.limits.outages import _note
 from effectlog.store import commands as c
 from effectlog.store.rules import rate_limits as rules
 
@@ -35,7 +35,7 @@ PLANTED = [
     (rules.keep_slot, "skip if 1", in_a_call, "a run parks for a pause that has ended"),
     (rules._current, "skip if 4", in_a_call, "starts while its destination is paused"),
     (rules.count, "skip if 3", in_a_call, "a probe starts without the next pause"),
-    (note_response, "drop operand 3", in_a_call, "an outage goes on after its probe was answered"),
+    (_note, "drop operand 1", in_a_call, "an outage goes on after its probe was answered"),
 ]
 
 
