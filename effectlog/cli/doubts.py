@@ -25,7 +25,7 @@ from effectlog._core.runs.run import served_tasks
 from effectlog._tools.operator.doubts import Asked, count_doubts, expected, looked_up
 from effectlog._tools.operator.doubts import ask as look_up_again
 from effectlog._tools.operator.formats import ago, span
-from effectlog._tools.operator.words import plain
+from effectlog._tools.operator.words import error_line, plain
 from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import (
@@ -191,9 +191,9 @@ def doubt_lines(doubt: DoubtRecord, commands: Suggested, *, with_run: bool = Fal
     yield f"  operation id   {effect.operation_id}"
     yield from _contract_lines(doubt)
     if effect.error is not None:
-        yield f"  last error     {one_line(f'{effect.error.type}: {effect.error.message}')}"
+        yield f"  last error     {error_line(effect.error)}"
     if doubt.look_error is not None:
-        yield f"  last look-up   {one_line(f'{doubt.look_error.type}: {doubt.look_error.message}')}"
+        yield f"  last look-up   {error_line(doubt.look_error)}"
     if effect.resolved_by is not None:
         by = one_line(effect.resolved_by)
         yield f"  decided before as not applied, by {by}; that was about an earlier request"

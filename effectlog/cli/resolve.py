@@ -178,7 +178,7 @@ def _release(cli: Invocation, chosen: Selection, plan_id: str | None, by: str, e
 
     async def look(log: EffectLog) -> tuple[Plan, str]:
         found = await plan_release(log.run_service, chosen, progress.advance)
-        if found.answers or found.left:
+        if found.answers or found.left or cli.as_json or plan_id:
             return found, ""
         unknown = chosen.task and await unknown_task(log.run_service, chosen.task)
         return found, one_line(unknown) if unknown else await nothing_found(log)

@@ -67,6 +67,12 @@ def settle_once(invoice: str, by: str) -> int:
     return EFFECTS[by](invoice)
 
 
+@durable_task(name="filters.notify_and_pay", key="both:{invoice}")
+def notify_and_pay(invoice: str) -> int:
+    EFFECTS["text"](f"notice of {invoice}")
+    return pay(invoice)
+
+
 @durable_task(name="filters.called", key="called:{invoice}", ignore=["note"])
 def called(invoice: str, note: str = "") -> int:
     return pay(invoice)
@@ -208,6 +214,13 @@ def test_an_id_records_nothing_once_its_doubts_have_changed(terminal, change):
             doubt(terminal, "A-1")
     before, done = in_doubt(terminal), resolve(terminal, *BANK, "--apply", plan)
     assert (done.code, "nothing was recorded" in done.err, in_doubt(terminal)) == (1, True, before)
+
+
+def test_a_release_repeats_no_completed_effect_of_its_run(terminal):
+    doubt(terminal, "A-1", task=notify_and_pay)
+    assert apply(terminal, "--effect", "pay").code == 0
+    with terminal.log():
+        assert (notify_and_pay("A-1"), requests) == (1, {"notice of A-1": 1, "A-1": 2})
 
 
 def test_an_answer_that_arrives_while_the_plan_is_recorded_stands(terminal, monkeypatch):

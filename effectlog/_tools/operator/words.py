@@ -7,6 +7,7 @@ import re
 from typing import Any
 
 from effectlog._base.model import ErrorInfo
+from effectlog._base.printable import one_line
 
 _TERMS = {
     "timed_out": "timed out",
@@ -71,6 +72,11 @@ def error_text(error: ErrorInfo | None) -> str:
     if error.type.startswith("effectlog.") and error.message:
         return plain(error.message)
     return ": ".join(filter(None, (name(error.type), error.message)))
+
+
+def error_line(error: ErrorInfo | None) -> str:
+    """Format an error as ``doubts`` prints it. ``resolve --error-contains`` searches the same text."""
+    return "" if error is None else one_line(f"{error.type}: {error.message}")
 
 
 def value_text(value: object) -> str:

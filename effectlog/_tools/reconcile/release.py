@@ -17,7 +17,7 @@ from effectlog._base.printable import NEXT_CALL, one_line
 from effectlog._core.runs.doubts import DoubtFilter, contract_name, danger_of, doubts, first_sent
 from effectlog._core.runs.records import folded
 from effectlog._core.runs.service import RunService
-from effectlog._tools.operator.words import plain
+from effectlog._tools.operator.words import error_line, plain
 from effectlog._tools.reconcile.plan import Answer, Note, Plan
 from effectlog._tools.reconcile.reconcile import last_request
 from effectlog.store.rows import EffectRow, StoredDoubt
@@ -39,7 +39,7 @@ class Selection(Struct, frozen=True):
         # Not ``started_at``: after an earlier release, that is the time of a request that is settled.
         sent = first_sent(doubt.effect)
         in_time = (self.since is None or sent >= self.since) and (self.before is None or sent < self.before)
-        has_text = one_line(self.error_contains or "") in _error_of(doubt.effect)
+        has_text = one_line(self.error_contains or "") in error_line(doubt.effect.error)
         return in_time and has_text and self.task in (None, doubt.run.task)
 
 
@@ -54,7 +54,7 @@ async def plan_release(log: RunService, chosen: Selection, on_doubt: Callable[[]
         if why := await _why_left(log, doubt, chosen):
             left.append(Note(run.id, effect.key, why))
             continue
-        error = _error_of(effect)[:_LONGEST_ERROR] or "no response was recorded"
+        error = error_line(effect.error)[:_LONGEST_ERROR] or "no response was recorded"
         answers.append(Answer(run.id, effect.key, effect.version, applied=False, value=None, because=error))
         kinds[_kind(doubt, error)] += 1
         if danger := danger_of(effect, log.engine.store.clock):
@@ -87,11 +87,6 @@ async def _was_resent(log: RunService, effect: EffectRow) -> bool:
     """Whether a later attempt has sent a request while the effect was in doubt, even one that was refused."""
     attempts = (await log.stored(effect.run_id)).attempts if effect.requests > 1 else []
     return any(one.number == effect.attempt and one.started_at > first_sent(effect) for one in attempts)
-
-
-def _error_of(effect: EffectRow) -> str:
-    """Return the error as ``effectlog doubts`` prints it, from where an operator may copy a part."""
-    return "" if effect.error is None else one_line(f"{effect.error.type}: {effect.error.message}")
 
 
 def _kind(doubt: StoredDoubt, error: str) -> str:
