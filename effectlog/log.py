@@ -21,6 +21,7 @@ from effectlog._base import environment_log
 from effectlog._base.contract import Destination
 from effectlog._base.internals.callers import waiting_at, waiting_line
 from effectlog._base.model import (
+    CALLER,
     Applied,
     DoubtRecord,
     LimitRecord,
@@ -63,7 +64,7 @@ from effectlog._core.runs.find import (
     unknown_task,
 )
 from effectlog._core.runs.plain_call import PlainCall
-from effectlog._core.runs.purged import Key, key_of_task
+from effectlog._core.runs.purged import key_of_task
 from effectlog._core.runs.records import run_summary
 from effectlog._core.runs.resolve import decision
 from effectlog._core.runs.run import Run
@@ -432,7 +433,7 @@ class EffectLog:
 
     async def _own(self) -> Owner:
         if self._owner is None:
-            self._owner = Owner(self._runtime, f"{socket.gethostname()}:{os.getpid()}:run")
+            self._owner = Owner(self._runtime, f"{socket.gethostname()}:{os.getpid()}{CALLER}")
         owner = self._owner
         await owner.start()
         if owner is not self._owner:  # The log is being closed.
@@ -486,19 +487,7 @@ class EffectLog:
         """Return a handle for a stored run. Raises RunNotFound."""
         found = await self._service.summary(run_id)
         key = key_of_task(found.idempotency_key, [found.row.task])
-        return self._handle(run_id, registered().get(found.row.task), key)
-
-    def _handle(self, run_id: str, task: TaskSpec | None, key: Key) -> Run[Any]:
-        if task is None:
-            return Run(self._service, run_id, key=key)
-        return Run(
-            self._service,
-            run_id,
-            returns=task.returns,
-            undoes=task.undoes,
-            key=key,
-            needs_call=bool(task.ignore),
-        )
+        return Run(self._service, run_id, registered().get(found.row.task), key=key)
 
     async def find_run(self, task: Task[..., R, Any] | str, idempotency_key: str) -> Run[R]:
         """Return the task's run with this run key, also under a task alias. Raises RunNotFound.
@@ -510,7 +499,7 @@ class EffectLog:
         names = (str(task),) if spec is None else spec.names
         key = check_name("find_run(idempotency_key)", idempotency_key)
         run_id = await run_id_by_key(self._service, names, key)
-        return self._handle(run_id, spec, key_of_task(key, names))
+        return Run(self._service, run_id, spec, key=key_of_task(key, names))
 
     @overload
     async def list_runs(

@@ -12,10 +12,16 @@ from typing import Any, TypeVar, cast
 
 from effectlog._base.caused_by import by_class
 from effectlog._base.internals.callers import user_frame_indexes, without_our_frames
-from effectlog._base.model import ErrorInfo
-from effectlog._base.stored_phrases import DURING_HANDLING, FAILED_WITH, FINAL_HEADING, TASK_HEADING
+from effectlog._base.model import RUN_ID, ErrorInfo
+from effectlog._base.stored_phrases import (
+    DURING_HANDLING,
+    FAILED_WITH,
+    FINAL_HEADING,
+    TASK_HEADING,
+    WAS_CANCELLED,
+)
 from effectlog._compat.earlier_paths import loaded
-from effectlog.errors import EffectFailed, EffectLogError, RunFailed
+from effectlog.errors import EffectFailed, EffectLogError, RunCancelled, RunFailed
 
 E = TypeVar("E", bound=Exception)
 X = TypeVar("X", bound=BaseException)
@@ -173,6 +179,35 @@ def is_final(error: ErrorInfo | None) -> bool:
     names = re.findall(rf"{FAILED_WITH} \S*?(\w+): ", error.message)
     cause = next((name for name in names if name != "RunFailed"), "")
     return any(TASK_HEADING not in text or cause in text.rpartition(TASK_HEADING)[2] for text in before)
+
+
+_ENDED = re.compile(rf"(?:\.\.\. )?run ({RUN_ID.pattern}) (?:{WAS_CANCELLED}|{FAILED_WITH} (\S+): )")
+"""Matches the start of a RunFailed or RunCancelled message."""
+_ENDED_WITH_ANOTHER = (type_name(RunFailed), type_name(RunCancelled))
+_MOST_LINKS = 40
+
+
+def links_in(kind: str, message: str) -> list[re.Match[str]]:
+    """Return the parts of an error's message that name the runs through which it has come up."""
+    found: list[re.Match[str]] = []
+    while kind in _ENDED_WITH_ANOTHER and (match := _ENDED.match(message, found[-1].end() if found else 0)):
+        found.append(match)
+        kind = match[3]
+    return found
+
+
+def without_middle(kind: str, message: str) -> str:
+    """Shorten a long chain of runs, because a stored message loses its end, where the cause stands."""
+    links = links_in(kind, message)
+    if len(links) <= _MOST_LINKS:
+        return message
+    cause = message[links[-1].start() :].removeprefix("... ")
+    return f"{message[: links[_MOST_LINKS - 1].start()]}... {cause}"
+
+
+def failed_runs(error: ErrorInfo | None) -> list[str]:
+    """Return the ids of the failed or cancelled runs that this error names, direct cause first."""
+    return [] if error is None else [link[1] for link in links_in(error.type, error.message)]
 
 
 def declared_failure(

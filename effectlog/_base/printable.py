@@ -121,23 +121,12 @@ def listed(names: Sequence[str], most: int) -> str:
 
 NEXT_CALL = "waits for the next call with its key"
 """What to say instead of advising a worker, a retry or a new key, if a run's task has ``ignore=``."""
-ONLY_REPLAYED = (
-    "an effect has failed permanently, and every attempt sees that again: make a new run, with another key; "
-    "it repeats this run's completed effects"
-)
-"""What to say instead of advising a retry, if a run has ended with a ``final=`` error."""
 
 
-def sent_by_retry(in_doubt: int, store: str = "") -> str:
-    """Describe which effects ``effectlog retry`` may resend, given the number of effects in doubt.
-
-    ``store`` is the ``--store`` option for the suggested command, with a leading space.
-    """
-    kept = "completed effects are not sent again"
-    if not in_doubt:
-        return kept
-    doubts = "1 effect is" if in_doubt == 1 else f"{in_doubt:,} effects are"
-    return f"{kept}, but {doubts} in doubt and may be resent: see 'effectlog doubts{store}' first"
+def sentences(*parts: str) -> str:
+    """Join the parts that aren't empty. An error's own text may end with a full stop or a colon."""
+    *first, last = filter(None, parts)
+    return "".join(f"{part.rstrip().rstrip('.:')}. " for part in first) + last
 
 
 def in_words(duration: timedelta) -> str:

@@ -31,12 +31,12 @@ _KEYS = "_effect_keys"
 HIDDEN = "(hidden)"
 _QUOTED = r"""(?:'(?:\\.|[^'\n])*+'?|"(?:\\.|[^"\n])*+"?)"""
 _NAMED_KEYS = (
-    rf"(\b(?:effect|key|signal|fact|timer|doubt|tool call|under|sent as) ){_QUOTED}(?:, {_QUOTED})*",
+    rf"(\b(?:[Ee]ffect|key|signal|fact|timer|doubt|tool call|under|sent as) ){_QUOTED}(?:, {_QUOTED})*",
     rf"(\bkey (?:has|must|callable) [^'\"\n]{{0,200}}(?::|, not) ){_QUOTED}",
     rf"(\w\(){_QUOTED}(?=\)(?:: \w| was called| would| in task| without)|, duration|, timeout)",
     rf"(\w\(){_QUOTED}(?=.{{0,999}}? without awaiting it)",
     rf"(write '(?:await |blocking\.)\w+\(){_QUOTED}",
-    # The bounds keep the time linear. After a longer list of keys, the rest of the line is hidden too.
+    # Earlier builds have stored this form. The bounds keep the time linear, and a longer list hides the rest.
     r"((?:is held:|;) effect )(?!\(hidden\))(?:.{1,512}?(?= is in doubt and| waits for an approval)|.{512,})",
     (
         r"(effectlog (?:resolve|send|approve|reject) (?:--.{0,999}? -- )?[\w-]+ )"

@@ -63,14 +63,14 @@ def approve(cli: Invocation, **given: Any) -> None:
 def _answer(cli: Invocation, verb: str, run: RunName, effect_key: str, **given: Any) -> None:
     """Record the approval or rejection, and print the run's new state."""
 
-    async def decide(log: EffectLog) -> tuple[str, RunState]:
+    async def decide(log: EffectLog) -> tuple[str, RunState, str]:
         whole = await run.id(log.run_service)
-        return whole, await getattr(log, verb)(whole, effect_key, **given)
+        return whole, await getattr(log, verb)(whole, effect_key, **given), await cli.what_next(log, whole)
 
-    whole, state = cli.write(decide)
+    whole, state, then = cli.write(decide)
     done = {"approve": "approved", "reject": "rejected"}[verb]
     data = {"run": whole, "effect": effect_key, "answer": done, "state": state}
-    cli.report(data, f"{one_line(effect_key)}: {done}; run {whole} is {state}")
+    cli.report(data, f"{one_line(effect_key)}: {done}; run {whole} is {state}{then}")
 
 
 @command

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import importlib
 import os
+import re
 import sys
 import traceback
 from collections.abc import Awaitable, Callable
@@ -18,19 +19,20 @@ import click
 from click.core import ParameterSource
 
 from effectlog._base.inputs import stray_character
-from effectlog._base.printable import shell_word
+from effectlog._base.printable import one_line, shell_word
 from effectlog._base.user_warnings import warn
 from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.task import spec_of
 from effectlog._core.engine.store_outage import is_unavailable
 from effectlog._core.runs.records import codec_warning
+from effectlog._core.runs.situations import step_of
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import codec_option, json_option, store_option
-from effectlog.cli.output import echo, is_terminal, redraw
+from effectlog.cli.output import Failure, echo, is_terminal, redraw
 from effectlog.cli.run_name import KeyedCommand
 from effectlog.codec import Codec
 from effectlog.codec.named import named_codec
-from effectlog.errors import ConfigurationError, StoreError, StoreRefused
+from effectlog.errors import ConfigurationError, EffectLogError, StoreError, StoreRefused
 from effectlog.log import EffectLog
 from effectlog.store.from_url import resolve_store, sqlite_path
 from effectlog.store.pending_migrations import lacks_migrations
@@ -41,6 +43,10 @@ if TYPE_CHECKING:
     from effectlog.store.sql.reads import SqlReads
 
 T = TypeVar("T")
+COMMAND = re.compile(
+    r"""'(effectlog(?: (?:"[^"]*"|\$'(?:\\.|[^'\\])*'|'[^']*'(?:(?:"'")?'[^']*')*|[^' ]+))+)'"""
+)
+"""A command in quotes, whose words may have the quotes of ``shell_word``."""
 
 
 def command(function: Callable[..., None]) -> Callable[..., Any]:
@@ -51,7 +57,11 @@ def command(function: Callable[..., None]) -> Callable[..., Any]:
 
     @wraps(function)
     def invoke(store: str, as_json: bool, codec: str | None, **given: Any) -> None:
-        function(Invocation(store, as_json, named_codec(codec, load)), **given)
+        cli = Invocation(store, as_json, named_codec(codec, load))
+        try:
+            function(cli, **given)
+        except (EffectLogError, Failure) as error:
+            raise Failure(cli.pasteable(str(error))) from error
 
     return store_option(codec_option(json_option(click.command(cls=KeyedCommand)(invoke))))
 
@@ -97,6 +107,11 @@ class Invocation:
         """Print the data with ``--json``, and the text otherwise."""
         echo(dumps(data) if self.as_json else text)
 
+    async def what_next(self, log: EffectLog, run_id: str) -> str:
+        """Return the run's next step as a further line of output, or "" if it needs nothing."""
+        line = one_line((await step_of(log.run_service, run_id)).line(self.pasteable_store()))
+        return line and f"\n{line}"
+
     def show(self, look: Callable[[EffectLog], Awaitable[View]], *, watch: bool = False) -> None:
         """Print the view that ``look`` returns. With ``watch``, repeat until the view is final or Ctrl-C."""
         if watch:
@@ -107,6 +122,12 @@ class Invocation:
         echo(view.text)
         if view.remark:
             echo(view.remark, err=True)
+
+    def pasteable(self, text: str) -> str:
+        """Give ``pasteable_store`` to each quoted command in the text that doesn't name a store."""
+        return COMMAND.sub(
+            lambda one: one[0] if " --store " in one[1] else f"'{one[1]}{self.pasteable_store()}'", text
+        )
 
     def pasteable_store(self) -> str:
         """Return ``--store`` and ``--codec`` for a suggested command, unless the environment sets them."""

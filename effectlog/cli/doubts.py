@@ -20,12 +20,13 @@ from effectlog._base.printable import (
     shell_word,
 )
 from effectlog._base.validation import MOST
+from effectlog._core.next_step import Need, Step
 from effectlog._core.runs.doubts import DoubtFilter, Kind, doubt_filter
-from effectlog._core.runs.run import served_tasks
+from effectlog._core.runs.situations import served_tasks, steps_of
 from effectlog._tools.operator.doubts import Asked, count_doubts, expected, looked_up
 from effectlog._tools.operator.doubts import ask as look_up_again
 from effectlog._tools.operator.formats import ago, span
-from effectlog._tools.operator.words import error_line, plain
+from effectlog._tools.operator.words import error_line
 from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import (
@@ -82,7 +83,11 @@ def doubts(
         else:
             effects = [(doubt.task, doubt.effect.name) for doubt in found]
             commands = await suggested(log, effects, option, modules)
-            text = "\n\n".join("\n".join(doubt_lines(doubt, commands, with_run=True)) for doubt in found)
+            steps = await steps_of(log.run_service, (doubt.run_id for doubt in found))
+            blocks = (
+                doubt_lines(one, commands, steps.get(one.run_id, Step()), with_run=True) for one in found
+            )
+            text = "\n\n".join(map("\n".join, blocks))
         if not later:
             return View(text)
         total = await count_doubts(log.run_service, doubt_filter(destination, effect, until))
@@ -117,7 +122,12 @@ def ask(cli: Invocation, module: str, effect: str, destination: str | None, befo
         if not outcome.asked:
             return outcome, await nothing_found(log)
         workers = await log.run_service.engine.read(served_tasks(log.run_service))
-        return outcome, "" if workers else f"no worker is alive: start one with 'effectlog worker {module}'"
+        return (
+            outcome,
+            ""
+            if workers
+            else f"no worker is alive: start one with 'effectlog worker {shell_word(module)}{cli.pasteable_store()}'",
+        )
 
     outcome, more = cli.write(request_look_ups)
     if cli.as_json:
@@ -177,7 +187,9 @@ async def suggested(
     return Suggested(store, "".join(f" --module {shell_word(module)}" for module in modules), results)
 
 
-def doubt_lines(doubt: DoubtRecord, commands: Suggested, *, with_run: bool = False) -> Iterator[str]:
+def doubt_lines(
+    doubt: DoubtRecord, commands: Suggested, step: Step, *, with_run: bool = False
+) -> Iterator[str]:
     """Yield the details of the doubt, then the commands that resolve it."""
     effect = doubt.effect
     yield f"IN DOUBT  {one_line(effect.key)}"
@@ -202,32 +214,35 @@ def doubt_lines(doubt: DoubtRecord, commands: Suggested, *, with_run: bool = Fal
     if doubt.may_be_alive:
         numbers = ", ".join(map(str, doubt.may_be_alive))
         yield f"  may be alive   attempt {numbers} was not seen to end: its request may still arrive"
-    yield from _what_next(doubt, commands)
+    if with_run and step.need in (Need.CALL, Need.RETRY, Need.WORKER):
+        yield f"  next           {one_line(step.line(commands.store))}"
+    if doubt.next_look is not None and step.need is not Need.CHECK:
+        when = "" if doubt.state is RunState.RUNNING else f", {ago(doubt.next_look)}"
+        yield f"  policy         the next attempt applies the effect's policy ({doubt.policy}){when}"
+        if doubt.policy is not Policy.LOOK_UP:
+            return
+    how = "Check" if step.need in (Need.CHECK, Need.NOTHING) else "You may also check"
+    yield f"  {how} at the destination, then record the outcome (replace YOU with your name):"
+    yield from _choices(doubt, commands)
 
 
 def _contract_lines(doubt: DoubtRecord) -> Iterator[str]:
     if doubt.repeat is None:
-        yield "  contract       none declared"
+        yield "  destination    none declared"
         return
     account = "" if doubt.account is None else f" (account {one_line(doubt.account)})"
-    yield f"  contract       {one_line(doubt.effect.destination)}{account}: a repeat {plain(doubt.repeat)}"
+    yield f"  destination    {one_line(doubt.effect.destination)}{account}: a repeated request {doubt.repeat}"
     if doubt.how_to_ask:
         yield f"  how to check   {one_line(doubt.how_to_ask)}"
     if doubt.source:
         yield f"  source         {one_line(doubt.source)}"
 
 
-def _what_next(doubt: DoubtRecord, commands: Suggested) -> Iterator[str]:
-    if doubt.next_look is not None:
-        when = "" if doubt.state is RunState.RUNNING else f", {ago(doubt.next_look)}"
-        yield f"  next           the next attempt applies the effect's policy ({doubt.policy}){when}"
-        if doubt.policy is not Policy.LOOK_UP:
-            return
-    yield "  Check at the destination, then record the outcome (replace YOU with your name):"
+def _choices(doubt: DoubtRecord, commands: Suggested) -> Iterator[str]:
     for choice in doubt.choices:
-        yield f"  {plain(choice.means)}"
+        yield f"  {choice.means}"
         if choice.answer == "not_applied":
-            yield f"  (safe {plain(_safe(choice))})"
+            yield f"  (safe {_safe(choice)})"
         seen = f"--if-requests {doubt.effect.requests} --by YOU{commands.store}"
         option = _OPTIONS.get(choice.answer) or commands.applied(doubt.effect.name)
         yield f"    {effect_command('resolve', doubt.run_id, doubt.effect.key, f'{option} {seen}')}"

@@ -8,8 +8,8 @@ from typing import Any
 
 import click
 
-from effectlog._base.model import Applied, NotApplied, RunState
-from effectlog._base.printable import NEXT_CALL, one_line
+from effectlog._base.model import Applied, NotApplied
+from effectlog._base.printable import one_line
 from effectlog._core.decorators.registry import declared_effect
 from effectlog._core.runs.doubts import DoubtFilter, Kind, compared
 from effectlog._core.runs.find import moment_of, unknown_task
@@ -95,24 +95,23 @@ def resolve(
     for module in modules:
         load(module)
 
-    async def decide(log: EffectLog, if_unlike: Callable[[str], object] = _refuse) -> RunRow:
+    async def decide(log: EffectLog, if_unlike: Callable[[str], object] = _refuse) -> tuple[RunRow, str]:
         service = log.run_service
         whole = await run.id(service)
         if modules and not not_applied and (effect := effect_of(await service.stored(whole), effect_key)):
             declared_effect(effect.name)  # Checking the result requires exactly one declaration.
         decided = decision(await like_earlier(service, whole, effect_key, answer), by, evidence, if_requests)
         await service.resolve(whole, effect_key, decided, look=compared(service, answer, if_unlike))
-        return (await service.summary(whole)).row
+        return (await service.summary(whole)).row, await cli.what_next(log, whole)
 
     try:
-        row = cli.write(decide)
+        row, then = cli.write(decide)
     except _UnlikeEarlierError as error:
         confirm(str(error), "Store it all the same?")
-        row = cli.write(lambda log: decide(log, if_unlike=lambda _: None))
+        row, then = cli.write(lambda log: decide(log, if_unlike=lambda _: None))
     whole, state = row.id, row.state
     text = f"{one_line(effect_key)}: {'not applied' if not_applied else 'applied'}; run {whole} is {state}"
-    text += _what_resumes(row, cli.pasteable_store())
-    cli.report({"run": whole, "effect": effect_key, "applied": not not_applied, "state": state}, text)
+    cli.report({"run": whole, "effect": effect_key, "applied": not not_applied, "state": state}, text + then)
 
 
 def _answer(
@@ -131,14 +130,6 @@ def _answer(
     if new_operation and not not_applied:
         raise click.UsageError("--new-operation requires --not-applied")
     return NotApplied(new_operation) if applied is None else Applied(_applied_value(applied))
-
-
-def _what_resumes(run: RunRow, store: str) -> str:
-    if run.needs_call and run.state in (RunState.PENDING, RunState.FAILED):
-        return f", and {NEXT_CALL}"
-    if run.state in (RunState.FAILED, RunState.CANCELLED):
-        return f", and resumes after 'effectlog retry {run.id}{store}'"
-    return ""
 
 
 class _UnlikeEarlierError(Exception):

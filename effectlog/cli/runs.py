@@ -14,17 +14,17 @@ from click.core import ParameterSource
 from msgspec.structs import replace
 
 from effectlog._base.model import RunRecord, RunState
-from effectlog._base.printable import NEXT_CALL, counted, one_line, shell_word
+from effectlog._base.printable import counted, one_line, shell_word
 from effectlog._base.validation import MOST
 from effectlog._core.features.children.tree import aftermath_among, aftermath_of, cancel_tree
 from effectlog._core.features.schedules.ticker import list_schedules
 from effectlog._core.features.undo.request import begin_undo, check_by, handled_before, until_cancelled
 from effectlog._core.runs.find import RunFilters, check_correlation, listed_runs, run_filter, unknown_task
 from effectlog._core.runs.records import run_summary
-from effectlog._core.runs.run import queue_wait, served_tasks
 from effectlog._core.runs.service import RunService
+from effectlog._core.runs.situations import step_of, steps_of
 from effectlog._tools.operator.formats import ago, span
-from effectlog._tools.operator.run_notes import Notes, notes_about
+from effectlog._tools.operator.run_notes import Notes, by_need, notes_about
 from effectlog._tools.operator.run_search import check_key, run_id_of
 from effectlog._tools.operator.undo_progress import check_undoable
 from effectlog._tools.operator.words import run_key
@@ -36,6 +36,7 @@ from effectlog.cli.progress import Progress
 from effectlog.cli.run_name import RunName
 from effectlog.errors import ActionRefused, EffectLogError, RunNotFound
 from effectlog.log import EffectLog
+from effectlog.store.from_url import store_flag
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredSummary
 
@@ -94,6 +95,7 @@ def runs(cli: Invocation, filters: RunFilters, limit: int, before: str | None, w
     if cli.as_json and not watch:
         cli.read(lambda log: _print_whole(log, filters, limit, before))
         return
+    store = cli.pasteable_store()
 
     async def look(log: EffectLog) -> View:
         service = log.run_service
@@ -106,11 +108,10 @@ def runs(cli: Invocation, filters: RunFilters, limit: int, before: str | None, w
             return View(text, text)
         notes = await notes_about(service, found, short_id)
         rows = [_row(listed, notes) for listed in found]
-        return View(
-            table(_COLUMNS, rows) if rows else "no runs",
-            (found, notes),
-            remark=_next_page(limit, found[-1].row.id) if len(found) == limit else "",
-        )
+        steps = await steps_of(service, notes.stopped(found))
+        remarks = [*map(one_line, by_need(steps, store, short_id))]
+        remarks += [_next_page(limit, found[-1].row.id)] if len(found) == limit else []
+        return View(table(_COLUMNS, rows) if rows else "no runs", (found, notes), remark="\n".join(remarks))
 
     cli.show(look, watch=watch)
 
@@ -178,7 +179,9 @@ def retry(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters, force:
         since = cli.write(lambda log: _aftermath(log.run_service, run_ids, filters))
     if since is not None:
         confirm(since, "Retry all the same?")
-    _apply_to_runs(cli, partial(_retry, force=force), "retried", run_ids, filters)
+    _apply_to_runs(
+        cli, partial(_retry, force=force, cli=cli if run_ids else None), "retried", run_ids, filters
+    )
 
 
 async def _aftermath(service: RunService, run_ids: tuple[str, ...], filters: RunFilters) -> str | None:
@@ -192,10 +195,9 @@ async def _aftermath(service: RunService, run_ids: tuple[str, ...], filters: Run
     return await aftermath_of(service, named)
 
 
-async def _retry(log: EffectLog, run_id: str, force: bool) -> str:
+async def _retry(log: EffectLog, run_id: str, force: bool, cli: Invocation | None) -> str:
     await log.run_service.retry(run_id, force=force)
-    needs_call = (await log.run_service.summary(run_id)).row.needs_call
-    return f"run {run_id} is pending again" + (f", and {NEXT_CALL}" if needs_call else "")
+    return f"run {run_id} is pending again" + (await cli.what_next(log, run_id) if cli else "")
 
 
 @command
@@ -277,11 +279,11 @@ async def _undo(log: EffectLog, run_id: str, by: str, named: bool = True) -> str
     if (since := await handled_before(log.run_service, run_id)) is not None:
         confirm(since, "Undo all the same?")
     child, created = await begin_undo(log.run_service, run_id, by)
-    if created and named:
-        task = (await log.run_service.summary(child)).row.task
-        if task not in await log.run_service.engine.read(served_tasks(log.run_service)):
-            unknown = "the undo waits for a worker that imports the run's task and its undo="
-            echo(f"effectlog: {one_line(await queue_wait(log.run_service, task)) or unknown}", err=True)
+    if created and named and (step := await step_of(log.run_service, child)).need:
+        echo(
+            f"effectlog: the undo waits. {one_line(step.line(store_flag(log.run_service.engine.store.name)))}",
+            err=True,
+        )
     return (
         f"run {run_id} is being undone by run {child}"
         if created
@@ -409,5 +411,6 @@ async def _explain_no_runs(log: RunService, chosen: RunFilter) -> None:
     for schedule in schedules if chosen.state in (None, RunState.PENDING) else ():
         does = f"makes the next run {ago(schedule.next_at)}"
         if schedule.paused:
-            does = f"is paused: 'effectlog resume {shell_word(schedule.task)}' resumes it"
+            resume = f"effectlog resume {shell_word(schedule.task)}{store_flag(log.engine.store.name)}"
+            does = f"is paused: '{resume}' resumes it"
         echo(f"effectlog: the schedule of {one_line(schedule.task)} {does}", err=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 from itertools import groupby
@@ -11,7 +11,6 @@ from typing import Any, TypeVar
 import click
 from msgspec import Struct
 
-from effectlog._base.error_info import is_final, type_name
 from effectlog._base.model import (
     AttemptRecord,
     DoubtRecord,
@@ -23,13 +22,14 @@ from effectlog._base.model import (
     RunRecord,
     RunState,
 )
-from effectlog._base.printable import NEXT_CALL, effect_command, moment, one_line, printable, shell_word
-from effectlog._core.features.children.tree import aftermath_of, below
+from effectlog._base.printable import effect_command, moment, one_line, printable, shell_word
+from effectlog._core.features.children.tree import below
 from effectlog._core.features.children.wait import ring_of
+from effectlog._core.next_step import Step
 from effectlog._core.runs.doubts import doubt_record
 from effectlog._core.runs.records import jsonable, run_summary
-from effectlog._core.runs.run import failed_runs
 from effectlog._core.runs.service import RunService
+from effectlog._core.runs.situations import step_of
 from effectlog._core.telemetry import trace_id_of
 from effectlog._tools.operator.formats import (
     ago,
@@ -51,7 +51,6 @@ from effectlog.cli.json_output import dumps
 from effectlog.cli.options import module_option, watch_option
 from effectlog.cli.output import Column, short_id, table, width
 from effectlog.cli.run_name import RunName, run_options
-from effectlog.errors import EffectRejected
 from effectlog.log import EffectLog
 from effectlog.store.rows import EffectRow, StoredDoubt, StoredRun
 
@@ -90,11 +89,9 @@ def show(
         open_ones = [rows[effect.key] for effect in record.effects if effect.in_doubt]
         doubts = [doubt_record(doubt, service) for doubt in open_ones]
         wait = await wait_of(service, record, short_id)
-        failed = [named, *failed_runs(record.error)] if record.dead_letter else []
         now = await _now(service, named, record)
         undo = await progress_of(service, stored)
-        since = None if undo else await aftermath_of(service, failed)
-        around = _RunContext(wait, now, trace_id_of(stored), since, undo)
+        around = _RunContext(wait, now, trace_id_of(stored), await step_of(service, named), undo)
         open_to_answers = [row for row in stored.effects if row.unsettled or row.value_missing]
         effects = [(record.task, row.name) for row in open_to_answers]
         commands = await suggested(log, effects, cli.pasteable_store(), modules)
@@ -138,8 +135,7 @@ class _RunContext(Struct, frozen=True):
     now: str
     """The reason the run is not executing, or the worker executing it. Empty if neither applies."""
     trace: str | None
-    aftermath: str | None
-    """A description of the effects that ``on_dead=`` runs have performed since this run failed."""
+    step: Step
     undo: Progress | None
 
 
@@ -156,7 +152,7 @@ def _described(
     parts = ["\n".join(_head(record, around)), *_history(record, whole=whole)]
     questions = [question for question in record.questions if question.open]
     most = len(doubts) + len(questions) if whole else _NEWEST
-    parts += ["\n".join(doubt_lines(doubt, commands)) for doubt in doubts[:most]]
+    parts += ["\n".join(doubt_lines(doubt, commands, around.step)) for doubt in doubts[:most]]
     parts += ["\n".join(question_lines(question, commands.store)) for question in questions[:most]]
     if (more := max(0, len(doubts) - most) + max(0, len(questions) - most)) > 0:
         parts.append(f"{more:,} more to decide: --all shows all")
@@ -165,53 +161,15 @@ def _described(
         parts.append(f"your application sends that signal; if it got lost, send it yourself:\n    {send}")
     if record.error is not None and record.error.traceback:
         parts.append("\n".join(_traceback(record.error)))
-    if around.aftermath is not None:
-        parts.append(f"before you retry: {one_line(around.aftermath)}")
     if record.dead_letter and not doubts:
         parts += [_supply(record, row, commands) for row in stored.effects if row.value_missing]
     if around.undo is not None and around.undo.run_id is not None:
         parts.append(
             f"its undo is a run of its own:\n    effectlog show {around.undo.run_id}{commands.store}"
         )
-    elif record.dead_letter and not doubts and around.undo is None:
-        if not stored.row.needs_call:  # An erased run would take no other card.
-            parts.append(f"to dismiss and delete it: effectlog erase {shell_word(record.id)}{commands.store}")
-        parts.append(_another_round(record, commands.store, needs_call=stored.row.needs_call))
+    elif (step := around.step).need and (step.verb, *step.arguments) != ("show", record.id):
+        parts.append(one_line(step.words) + (f":\n    {step.command(commands.store)}" if step.verb else ""))
     return "\n\n".join(parts)
-
-
-def _another_round(record: RunRecord, store: str, *, needs_call: bool) -> str:
-    """Return retry instructions. Failed awaited runs come first, or this run would see them fail again."""
-    ended_with = failed_runs(record.error)
-    if _has_acted_on(record, ended_with):
-        return (
-            f"this run has acted on the failure of run {ended_with[0]}, so every attempt of it sees that "
-            "failure again;\nmake a new run, with another key, for what is left to do"
-        )
-    if needs_call and not _ended_by_rejection(record):
-        return f"it {NEXT_CALL}, which brings its own ignored arguments"
-    if (final := _permanent_failure(record)) is not None:
-        return f"{final}, and every attempt sees that again;\nmake a new run, with another key, for what is left to do"
-    first = ", starting with the runs that it waited for" if ended_with else ""
-    runs = " ".join(map(shell_word, (*reversed(ended_with), record.id)))
-    return f"for another round of attempts{first}:\n    effectlog retry {runs}{store}"
-
-
-def _permanent_failure(record: RunRecord) -> str | None:
-    """Describe the permanent effect failure or rejection that ended the run; None if a retry could help."""
-    ended_with = record.error and (record.error.type, record.error.message)
-    for effect in record.effects:
-        if (
-            effect.final
-            and effect.error is not None
-            and (effect.error.type, effect.error.message) == ended_with
-        ):
-            return f"effect {shell_word(effect.key)} has failed permanently"
-    if is_final(record.error):
-        return "an effect has failed permanently"
-    if _ended_by_rejection(record):
-        return "an effect of this run was not approved"
-    return None
 
 
 def _supply(record: RunRecord, row: EffectRow, commands: Suggested) -> str:
@@ -383,6 +341,8 @@ def _attempt(same: Sequence[AttemptRecord]) -> tuple[object, ...]:
     elif last.ended_at is not None:
         took = span((last.ended_at - last.started_at).total_seconds())
     error = error_text(last.error).removeprefix("WorkerLost: worker lost: ")  # The outcome says so.
+    if last.outcome == "waited" and not error:
+        error = "none; it paused for a time, a signal or another run"
     return number, outcome, moment(last.started_at), took, last.worker, error
 
 
@@ -411,12 +371,3 @@ def _notes(effect: EffectRecord) -> Iterator[str]:
         yield f"  decided by  {one_line(effect.resolved_by)}"
     for line in (effect.evidence or "").splitlines():
         yield f"  evidence    {printable(line)}"
-
-
-def _ended_by_rejection(run: RunRecord) -> bool:
-    return run.error is not None and run.error.type == type_name(EffectRejected)
-
-
-def _has_acted_on(record: RunRecord, run_ids: Collection[str]) -> bool:
-    """Whether the run has recorded the outcome of any of these runs, so that retrying them can't help it."""
-    return any(mark.kind is MarkKind.RESULT and mark.key in run_ids for mark in record.marks)

@@ -15,7 +15,7 @@ from effectlog._tools.doctor.new_code import compare, missing_keys
 from effectlog._tools.operator.formats import ago, pace, size
 from effectlog._tools.operator.parsing import read_moment
 from effectlog._tools.operator.workers import WorkerFacts
-from effectlog.cli.command import Invocation, command, load
+from effectlog.cli.command import COMMAND, Invocation, command, load
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import module_option, usage_of
 from effectlog.cli.output import (
@@ -31,10 +31,7 @@ from effectlog.cli.output import (
 )
 from effectlog.codec import JsonCodec
 
-_COMMAND = re.compile(
-    r"""'(effectlog(?: (?:"[^"]*"|\$'(?:\\.|[^'\\])*'|'[^']*'(?:(?:"'")?'[^']*')*|[^' ]+))+)'"""
-)
-"""A command in quotes, whose words may have the quotes of ``shell_word``."""
+_LABELS = {"wal_reset_bug": "SQLite's data-loss bug", "clock": "leases are timed by", "wall": "store's time"}
 _PENDING = (
     Column("PENDING TASK", flexible=True),
     Column("RUNS", right=True),
@@ -81,8 +78,7 @@ def doctor(cli: Invocation, since: str, modules: tuple[str, ...], retired: tuple
     if type(cli.codec) is not JsonCodec:
         found.problems.extend(cli.read_as_it_is(lambda store: missing_keys(store, cli.codec)))
     if not cli.as_json:  # Add --store to the suggested commands so that they can be pasted.
-        named = cli.pasteable_store()
-        found.problems[:] = [_COMMAND.sub(lambda one: f"'{one[1]}{named}'", text) for text in found.problems]
+        found.problems[:] = map(cli.pasteable, found.problems)
     echo(dumps(found) if cli.as_json else _report(found))
     _fail_for(cli, found.problems)
 
@@ -109,7 +105,7 @@ def _fail_for(cli: Invocation, problems: list[str]) -> None:
 def _problem(text: str) -> str:
     """Give each sentence a line, and wrap it in a terminal. A command stays whole, so it can be pasted."""
     lines = ["!"]
-    for match in re.finditer(rf"\(?{_COMMAND.pattern}\S*|\S+", one_line(text)):
+    for match in re.finditer(rf"\(?{COMMAND.pattern}\S*|\S+", one_line(text)):
         word, line = match[0], lines[-1]
         new_sentence = line.endswith(".") and not word[0].islower()
         if new_sentence or (is_terminal() and len(line) + len(word) >= width()):
@@ -136,8 +132,9 @@ def _report(found: Health) -> str:
 
 
 def _facts(facts: dict[str, Any]) -> str:
-    wide = max(14, *(len(name) + 2 for name in facts))
-    return "\n".join(f"{name.replace('_', ' '):<{wide}}{_fact(name, value)}" for name, value in facts.items())
+    lines = {_LABELS.get(name, name.replace("_", " ")): _fact(name, value) for name, value in facts.items()}
+    wide = max(14, *(len(label) + 2 for label in lines))
+    return "\n".join(f"{label:<{wide}}{text}" for label, text in lines.items())
 
 
 def _fact(name: str, value: object) -> str:

@@ -76,8 +76,8 @@ _KEEPS_KEYS = (
     "call sends every effect again"
 )
 _KEPT_KEYS = (
-    "effectlog: the run keys are kept for ever. To execute the task again while you develop, use another key "
-    "or an empty store, and erase with --keep-keys 0s next time"
+    "effectlog: the run keys are kept for ever. To execute the task again while you develop, use an empty "
+    "store, and erase with --keep-keys 0s next time"
 )
 _FREES_KEYS = (
     "effectlog: warning: without --keep-keys, a late repeat of a purged run is executed again, and pays "

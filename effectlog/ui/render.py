@@ -15,6 +15,7 @@ from starlette.responses import HTMLResponse, RedirectResponse
 from effectlog._base.model import RunState
 from effectlog._base.printable import counted, listed, moment, printable
 from effectlog._core.keys import operation_id
+from effectlog._core.next_step import Need, resent_by_retry
 from effectlog._core.runs.records import jsonable
 from effectlog._tools.operator import words
 from effectlog._tools.operator.formats import ago, effect_state, pace, why_replayed
@@ -51,6 +52,7 @@ _PAGES = Environment(
     lstrip_blocks=True,
 )
 _PAGES.globals |= {"operation_id": operation_id, "store": "", "needy": ""}
+_PAGES.globals |= {"Need": Need, "resent_by_retry": resent_by_retry}
 _PAGES.globals |= {"many_doubts": words.MANY_DOUBTS, "release_many": words.RELEASE_MANY}
 _PAGES.filters |= {
     "stored": _stored,

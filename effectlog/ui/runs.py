@@ -15,15 +15,17 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from effectlog._base.inputs import BLANKS
-from effectlog._base.model import RunState
+from effectlog._base.model import RUN_ID, RunState
 from effectlog._core.features.children.tree import aftermath_of
+from effectlog._core.next_step import Need
 from effectlog._core.runs.erase import erase, plan_erasure
-from effectlog._core.runs.find import RUN_ID, bulk_filter, run_filter
+from effectlog._core.runs.find import bulk_filter, run_filter
 from effectlog._core.runs.records import folded, run_summary
 from effectlog._core.runs.resolve import named_effect
 from effectlog._core.runs.service import RunService, side_by_side
+from effectlog._core.runs.situations import steps_of
 from effectlog._tools.operator.parsing import read_id
-from effectlog._tools.operator.run_notes import notes_about, why_no_retry
+from effectlog._tools.operator.run_notes import notes_about
 from effectlog._tools.operator.run_search import ids_like, may_name_a_run, runs_keyed_like
 from effectlog._tools.operator.words import error_text
 from effectlog.errors import ActionRefused, NotInDoubt
@@ -34,6 +36,7 @@ from effectlog.ui.overview import MOST, Cause, cause_of, count
 from effectlog.ui.render import page, redirect
 
 _PAGE = 50
+_RETRIED = (Need.RETRY, Need.CHECK, Need.LOOK)
 
 
 async def runs(request: Request) -> Response:
@@ -53,9 +56,7 @@ async def runs(request: Request) -> Response:
         found = await selected.find(service, query)
     notes = await notes_about(service, found.runs, lambda run_id: run_id[-8:])
     dead = [run.row.task for run in found.runs if run.row.state is RunState.FAILED]
-    permanent = sum(
-        run.row.state is RunState.FAILED and bool(why_no_retry(run.row.error)) for run in found.runs
-    )
+    steps = await steps_of(service, notes.stopped(found.runs))
     return await page(
         request,
         "runs.html",
@@ -64,8 +65,9 @@ async def runs(request: Request) -> Response:
         cause=selected.cause,
         wanted=wanted,
         before=found.before,
-        all_need_call=len(dead) == len(found.runs) and all(run.row.needs_call for run in found.runs),
-        all_permanent=permanent == len(found.runs) and not found.before,
+        steps=steps,
+        retry_helps=found.before
+        or any(one.row.id not in steps or steps[one.row.id].need in _RETRIED for one in found.runs),
         all_states=list(RunState),
         ages=list(_AGES),
         may_erase=await visitor.may_each(Action.ERASE, dead),
@@ -177,9 +179,10 @@ async def many(request: Request) -> Response:
     }
     if request.method != "POST":
         now = log.engine.store.clock.wall()
-        return await page(
-            request, "act_on_many.html", found=await selected.count(log, query), counted_at=now, **shown
-        )
+        found = await selected.count(log, query)
+        retried = (await selected.find(log, replace(query, limit=MOST))).runs if otherwise else []
+        doubts = sum(len(run.unsettled) for run in retried)
+        return await page(request, "act_on_many.html", found=found, doubts=doubts, counted_at=now, **shown)
     if form is None:
         form = await fields(request)
     done = await _act_on_chunk(log, action, form, await selected.find(log, _next_chunk(query, form)))

@@ -201,7 +201,7 @@ def _failed(error: errors.RunFailed, statuses: Mapping[type[BaseException], int]
             return _problem(status, "refused", "The operation was refused." if ours else error.message)
     runs, why = request_runs.get(), f"because run {error.run_id} failed with {error.type_name}"
     if (in_doubt := doubts_behind(error)) is not None:
-        _report(f"a request was answered with 202, {why}; 'effectlog show {error.run_id}' has the next step")
+        _report(f"a request was answered with 202, {why}, over an earlier call's doubt")
         return _not_done(errors.RunHeld(why, in_doubt=in_doubt))
     if runs and error.run_id in runs.outages:
         _report(f"a request was answered with 503, {why}; nothing was applied, so a repeat tries again")

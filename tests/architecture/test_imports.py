@@ -48,6 +48,7 @@ FLOORS = {
         "engine",
         "attempt",
         "effects",
+        "next_step",
         "worker",
         "runs",
         "sync",

@@ -24,6 +24,8 @@ class Marks:
         """Whether a person has been asked about any effect of the run."""
         self.recorded = False
         """Whether this attempt recorded a timer, a passed deadline or an awaited run's result."""
+        self.made_runs = False
+        """Whether this attempt has enqueued a run."""
         self.failures: list[c.Mark] = []
         """Failures of awaited runs that are not recorded yet, because the body has not acted on them."""
         self._reached: set[tuple[MarkKind, str]] = set()

@@ -323,7 +323,7 @@ class _Caller:
             # With a task, the program knows the rule, and its direct calls are meant.
             warn(
                 f"effect {self.spec.name} was called outside a task, so nothing is recorded, and a repeat sends "
-                "it again. Put both decorators on the function: @durable_task(key=...) above its @effect"
+                'it again. Put @durable_task(key=..., retry="caller") above its @effect'
             )
         if self.spec.is_async:
             return _outside_async(self.spec, wrapped, args, kwargs)

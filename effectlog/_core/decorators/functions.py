@@ -126,7 +126,7 @@ def callable_form(
             f"@durable_task can't decorate the instance method {name} without key=; make it a function or "
             "static method that takes the object's id. With key=, each call is durable and stores its "
             "object, which must be a Django row, a dataclass or another storable value. For a service "
-            'object, declare @durable_task(key=..., retry="caller", ignore=["self"])'
+            'object, declare @durable_task(key=..., ignore=["self"])'
         )
     return signature, inner
 

@@ -41,7 +41,7 @@ def how_to_ignore(task: TaskSpec, names: Iterable[str]) -> str:
     """Return the declaration with which the task would ignore these parameters too."""
     wanted = task.ignore.union(names)
     listed = json.dumps([name for name in task.signature.parameters if name in wanted], ensure_ascii=False)
-    return f'@durable_task(key=..., retry="caller", ignore={listed})'
+    return f"@durable_task(key=..., ignore={listed})"
 
 
 def cure_for_unstorable(task: TaskSpec, name: str, value: object) -> str:

@@ -372,7 +372,7 @@ class Call(CallState):
         if resending and doubt_policy.past_horizon(
             effect, doubt_policy.contract_of(effect, self.spec), self.attempt.engine.store.clock
         ):
-            self.hold("the send horizon passed right before the call")
+            self.hold("the time for a safe repeat ended right before the call")
 
     def _not_called(self, error: BaseException) -> None:
         """Record that the request was never made, in case its *started* record was committed."""

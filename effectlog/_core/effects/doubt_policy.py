@@ -85,7 +85,7 @@ def decide(effect: EffectRow, spec: EffectSpec, clock: Clock, *, settle_left: fl
     if effect.policy is Policy.HOLD and effect.error is not None and effect.error.type == UNFIT_ANSWER:
         return Hold(effect.error.message)
     if spec.policy is Policy.HOLD:
-        return Hold("its policy is to hold")
+        return Hold("its outcome is unknown, so a person must decide")
     if effect.policy is Policy.HOLD:
         return Hold(_why_held(contract_of(effect, spec)))
     if moved := _moved(effect, spec):
@@ -96,7 +96,7 @@ def decide(effect: EffectRow, spec: EffectSpec, clock: Clock, *, settle_left: fl
     if effect.policy is Policy.LOOK_UP and contract is not None and contract.after_5xx == "unknown":
         return Hold(_why_held(contract))  # The effect needs a look-up, which the code no longer has.
     if past_horizon(effect, contract, clock):
-        return Hold("the destination may have forgotten the key of the first request (send horizon passed)")
+        return Hold("the destination may have forgotten the key of the first request")
     if settle_left > 0 and contract is not None:
         return DecideLater(min(settle_left, horizon_left(effect, contract, clock)))
     return Resend()

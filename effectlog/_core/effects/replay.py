@@ -22,6 +22,7 @@ from effectlog.errors import (
     EffectLogControl,
     EncodingError,
 )
+from effectlog.store.from_url import store_flag
 from effectlog.store.rows import EffectRow
 from effectlog.store.rules.late_outcomes import is_late_outcome
 
@@ -76,15 +77,12 @@ def _check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
     defaults = seals.like(stored, call.default_fingerprints(), effect.run_id)
     names = [name for name in differing(stored, given, defaults) if name not in call.spec.ignore]
     if names:
-        was = {name: stored.get(name, "absent") for name in names}
-        now = {name: given.get(name, "absent") for name in names}
         raise EffectConflict(
-            f"effect {call.spec.name} of run {effect.run_id} was recorded under key {call.key!r} with "
-            f"another {', '.join(names)} (fingerprints {was}, now {now}), so it was not called again. If "
-            "both calls are one operation, list the arguments that may differ in ignore=, and retry the "
-            "run. If not, add the differing values to the key and retry the run. The recorded call keeps its "
-            "record if the effect is a module-level function whose key is a template over plain arguments, "
-            "without ignore=; otherwise change the key for new runs alone",
+            f"effect key {call.key!r} of run {effect.run_id} was already used with a different "
+            f"{', '.join(names)}, so {call.spec.name} was not called again. If both calls are one operation, "
+            "list the arguments that may differ in the effect's ignore=. If not, add the differing values to "
+            "its key. The recorded call keeps its record if the effect is a module-level function whose key "
+            "is a template over plain arguments, without ignore=; otherwise change the key for new runs alone",
             run_id=effect.run_id,
             effect_key=call.key,
             parameters=names,
@@ -128,7 +126,9 @@ def _unstored(attempt: Attempt, effect: EffectRow) -> Any:
         return attempt.journal.unstored[key]
 
     def report() -> BaseException:
-        command = effect_command("resolve", run_id, key, "--applied JSON --by YOU")
+        command = effect_command(
+            "resolve", run_id, key, f"--applied JSON --by YOU{store_flag(attempt.store_name)}"
+        )
         message = (
             f"effect {key!r} of run {run_id} was completed, and the task uses its result, which could not be "
             f"stored: {effect.result_error}. It is not sent again. If the effect is declared to return a "

@@ -17,7 +17,6 @@ from msgspec import Struct
 
 from effectlog._base.error_info import MESSAGE_LIMIT, describe, storable
 from effectlog._base.model import BODY_MARKS, UNFIT_ANSWER, Applied, ErrorInfo, MarkKind, NotApplied, Unknown
-from effectlog._base.printable import shell_word
 from effectlog._base.stored_phrases import BY_LOOK_UP
 from effectlog._base.user_warnings import warn
 from effectlog._base.validation import seconds
@@ -509,11 +508,9 @@ def _misfit(state: CallState, effect: EffectRow) -> str | None:
     try:
         as_answered(value, returns)
     except DecodingError as error:
-        run_id = state.attempt.run_id
         return (
-            f"{effect.resolved_by} answered with what {state.spec.name} is not declared to return: {error}. Nothing "
-            "is sent; give the right answer with "
-            f"'effectlog resolve {run_id} {shell_word(effect.key)} --applied JSON --by YOU'"
+            f"{effect.resolved_by} answered with what {state.spec.name} is not declared to return: {error}. "
+            "Nothing is sent; resolve the effect again, with the right result"
         )
     return None
 

@@ -55,7 +55,7 @@ def _choose(attempt: Attempt, call: EffectCall) -> EffectCall:
     attempt.warn(
         call.key,
         f"effect {call.key!r} of run {attempt.run_id} was completed with {other}, so its result is replayed, "
-        "and nothing is sent. If this is a second operation, give it another run key",
+        "and nothing is sent. Check that the call was a repeat, and not a second operation",
     )
     return replace(call, spec=replace(call.spec, ignore=call.spec.ignore.union(names)))
 
@@ -109,10 +109,12 @@ def conflict(
             'after_doubt=True. With on_divergence="hold", a person can let the step pass'
         )
     elif _predates_ignore(attempt) and not effect.unsettled:
-        cure = "use a new key if nothing was applied: the run is older than ignore=, and keeps its arguments"
+        cure = "finish it by hand: the run is older than ignore=, and keeps its arguments"
+    elif effect.unsettled:
+        cure, in_doubt = "resolve that doubt", [effect.name]
     else:
         options = f"--not-applied --new-operation --by YOU{store_flag(attempt.store_name)}"
-        cure = "ask the destination, and resolve the effect. If it certainly was not applied: "
+        cure = "ask the destination again. If it certainly was not applied: "
         cure += f"'{effect_command('resolve', run_id, missed_key, options)}'"
         in_doubt = [effect.name]
     problem = (

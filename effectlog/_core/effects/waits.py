@@ -12,7 +12,7 @@ from typing import Any
 
 from effectlog._base.internals.callers import users_line
 from effectlog._base.model import BODY_MARKS, MarkKind
-from effectlog._base.printable import shell_word
+from effectlog._base.printable import effect_command
 from effectlog._base.stored_phrases import ABOUT_SIGNAL, TO_SIGNAL
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import Attempt
@@ -32,6 +32,7 @@ from effectlog._core.features.children.wait import wait_for_ends
 from effectlog.codec import convert, for_first_caller
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.store import commands as c
+from effectlog.store.from_url import store_flag
 from effectlog.store.rows import MarkRow
 from effectlog.store.rules.holds_and_waits import FOREVER
 
@@ -268,11 +269,13 @@ class _SignalWait:
         attempt, key = self._attempt, self._call.key
         later = self._marks.not_reached(*BODY_MARKS)
         stays = bool(later) or not attempt.journal.keys() <= attempt.calls.called
-        send = f"send another with 'effectlog send {attempt.run_id} {shell_word(key)} JSON --by YOU', or "
+        send = effect_command(
+            "send", attempt.run_id, key, f"--by YOU{store_flag(attempt.store_name)}", "JSON"
+        )
         unfit = DecodingError(
             f"{ABOUT_SIGNAL.format(key=key)}of run {attempt.run_id} was sent by {mark.by} with a value that "
-            f"{self._call.name} is not declared to return: {error}; {'' if stays else send}change the "
-            f"declaration, then 'effectlog retry {attempt.run_id}'",
+            f"{self._call.name} is not declared to return: {error}; change the declaration"
+            + ("" if stays else f", or send another with '{send}'"),
             path=error.path,
             type_name=error.type_name,
         )

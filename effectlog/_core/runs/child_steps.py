@@ -30,6 +30,7 @@ async def before_children(
     Returns the marks that it has submitted ahead of the runs. With ``blocks``, this never suspends.
     """
     creating = [command for command in commands if isinstance(command, c.CreateRuns)]
+    attempt.marks.made_runs = True
     if not in_task_body() and (ids := [run.id for command in creating for run in command.runs]):
         post_mark(attempt, mark := way_mark(attempt, "inside", ids[0], evidence=" ".join(ids)))
         return [mark]

@@ -146,7 +146,7 @@ _REPEAT = {
 def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> Iterator[DoubtChoice]:
     yield DoubtChoice(
         "applied",
-        "it happened: its answer is taken over, nothing is sent",
+        "it happened: the run uses the result that you enter",
         safe=True,
         safe_until=None,
         because="nothing is sent",
@@ -154,12 +154,12 @@ def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> 
     if needs_call := doubt.run.needs_call:
         means = "it did not happen: the next call sends it again, and keeps its operation id"
     elif doubt.run.state.ended:
-        means = "it did not happen: that is recorded; the run stays as it is until 'effectlog retry'"
+        means = "it did not happen: it is sent again only if you then retry the run"
     else:
         means = "it did not happen: it is sent again, and keeps its operation id"
     danger = danger_of(doubt.effect, clock)
     until = None if danger else _end_of_horizon(doubt.effect, contract)
-    because = danger or "the destination deduplicates by that id"
+    because = danger or "the destination recognises a repeat"
     yield DoubtChoice("not_applied", means, safe=not danger, safe_until=until, because=because)
     if (
         contract is not None
@@ -172,20 +172,20 @@ def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> 
             "it certainly failed: the next call may also send other values" if needs_call else means,
             safe=False,
             safe_until=None,
-            because="a new id is a new operation",
+            because="the destination treats it as a new request",
         )
 
 
 def danger_of(effect: EffectRow, clock: Clock) -> str:
     """Return why a resend might apply the effect twice; empty if the contract rules that out."""
     if (contract := contract_of(effect)) is None:
-        return "no contract says that the destination checks that id"
+        return "the destination may carry it out twice"
     if not contract.deduplicates:
-        return "a repeat is a second effect"
+        return "the destination carries out every request, even a repeat"
     if past_horizon(effect, contract, clock):
-        return "the destination may have forgotten the id"
+        return "the destination may no longer recognise a repeat"
     if contract.after_5xx == "unknown" and effect.policy is Policy.HOLD:
-        return "the destination forgets an id after responding with a 5xx"
+        return "the destination doesn't recognise a repeat after a server error"
     if effect.policy is Policy.HOLD and is_stripe(contract) and not keys_were_supplied(effect):
         return "an earlier request may have carried a random key of Stripe's SDK"
     return ""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import difflib
-import re
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import fields
@@ -13,7 +12,7 @@ from typing import Any, TypedDict
 
 from effectlog._base.error_info import type_name
 from effectlog._base.inputs import stray_character, visible
-from effectlog._base.model import RunRecord, RunState, RunSummary, error_path
+from effectlog._base.model import RUN_ID, RunRecord, RunState, RunSummary, error_path
 from effectlog._base.printable import shell_word, shown
 from effectlog._base.validation import is_storable
 from effectlog._core.decorators.registry import registered
@@ -35,7 +34,6 @@ Whole = Callable[[], RunRecord]
 # --- Ids, keys and names ------------------------------------------------------------------------------------
 # All task names are scanned only if the input is not a complete name.
 
-RUN_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 MOST_NAMED = 5
 """Maximum number of runs or tasks named in a message."""
 

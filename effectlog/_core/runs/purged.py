@@ -41,10 +41,9 @@ class Key(NamedTuple):
 
     def error(self, run_id: str, task: str, state: RunState) -> RunPurged:
         return RunPurged(
-            f"run {run_id} of {task} has ended ({state}) and was purged, so its outcome is gone. Its "
-            f"run key {shown(self.text)} is kept, and a repeat executes nothing. Catch RunPurged to "
-            "ignore late repeats, or use a new key for a new operation. While you develop, use an empty "
-            "store, and erase with '--keep-keys 0s' next time",
+            f"run {run_id} of {task} has ended ({state}) and was purged, so its outcome is gone. Its run key "
+            f"{shown(self.text)} is kept, so this call sent nothing. Catch RunPurged to ignore late repeats. "
+            "While you develop, use an empty store",
             run_id=run_id,
             task=task,
             idempotency_key=self.text,

@@ -5,23 +5,26 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import re
 import time
 from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
 from weakref import WeakKeyDictionary
 
+from msgspec.structs import replace
+
 from effectlog._base.error_info import (
     DOUBT_HEADING,
     as_run_failed,
     is_final,
+    links_in,
     type_name,
     with_original,
+    without_middle,
 )
 from effectlog._base.internals.callers import waiting_line
-from effectlog._base.model import MAIL, ErrorInfo, RunRecord, RunState
-from effectlog._base.printable import NEXT_CALL, ONLY_REPLAYED, effect_command, one_line
+from effectlog._base.model import MAIL, RunRecord, RunState
+from effectlog._base.printable import one_line, sentences
 from effectlog._base.stored_phrases import FAILED_WITH, TASK_HEADING, UNSTORED, WAS_CANCELLED
 from effectlog._base.user_warnings import warn, warn_caller
 from effectlog._base.validation import timeout_seconds
@@ -30,7 +33,7 @@ from effectlog._compat.earlier_paths import loaded
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_loop
 from effectlog._core.context import attempt_or_none
-from effectlog._core.decorators.spec import Annotation, EndsCall, TaskSpec
+from effectlog._core.decorators.spec import EndsCall, TaskSpec
 from effectlog._core.decorators.waits import attempt_to_wait_in
 from effectlog._core.effects.codec_outage import guarded
 from effectlog._core.effects.error_fields import loaded_class, read_fields
@@ -42,22 +45,21 @@ from effectlog._core.features.undo.request import (
     check_by,
     check_not_own,
     handled_before,
-    state_in_words,
     until_cancelled,
 )
+from effectlog._core.next_step import Step, look_first, next_step, why_it_is_held
 from effectlog._core.runs.doubts import contract_of
-from effectlog._core.runs.find import RUN_ID
 from effectlog._core.runs.purged import NO_KEY, Key
 from effectlog._core.runs.send import not_found
 from effectlog._core.runs.service import RunService
-from effectlog._core.worker.maintenance import SILENT_AFTER
-from effectlog._core.worker.worker_status import order_of, queues_of, worker_of
+from effectlog._core.runs.situations import queue_of, served_tasks, situations, step_of, unfinished
 from effectlog.clock import Duration
 from effectlog.codec import Codec, declared, misfit
 from effectlog.errors import (
     ConfigurationError,
     DecodingError,
     EffectLogError,
+    EffectRejected,
     RunCancelled,
     RunFailed,
     RunHeld,
@@ -78,41 +80,28 @@ R = TypeVar("R")
 class Run(Generic[R_co]):
     """A handle for one durable call of a task. ``EffectLog.enqueue`` and ``EffectLog.get_run`` return it."""
 
-    __slots__ = (
-        "_curable",
-        "_key",
-        "_log",
-        "_needs_call",
-        "_replayed",
-        "_returns",
-        "_undo",
-        "_undoes",
-        "created",
-        "id",
-    )
+    __slots__ = ("_curable", "_key", "_log", "_replayed", "_step", "_task", "_undone", "created", "id")
 
     def __init__(
         self,
         log: RunService,
         run_id: str,
+        task: TaskSpec | None = None,
         *,
         created: bool = False,
-        returns: Annotation | None = None,
-        undoes: bool = False,
         key: Key = NO_KEY,
-        needs_call: bool = False,
     ) -> None:
-        self._needs_call = needs_call
         self._key = key
         self._log = log
-        self._returns = returns
-        self._undoes = undoes
-        self._undo: RunState | None = None
-        """The state of the run's undo, if the caller has waited for it."""
+        self._task = task
+        self._undone = False
+        """Whether the caller has seen the run's undo succeed."""
         self._replayed = False
         """Whether the run had ended before the call that made this handle."""
         self._curable = False
-        """Whether to advise a retry of such a run."""
+        """Whether a retry could help such a run."""
+        self._step: Step | None = None
+        """The next step after a failure. An attempt gets none, because its own run's step includes it."""
         self.id: str = run_id
         """The run's id."""
         self.created: bool = created
@@ -151,7 +140,7 @@ class Run(Generic[R_co]):
             end = await (self._end() if limit is None else self._end_within(limit))
         finally:
             check.cancel()
-        return self._outcome(end)
+        return await outcome_of(self, end)
 
     async def _end_within(self, limit: float) -> RunEnd:
         try:
@@ -173,7 +162,7 @@ class Run(Generic[R_co]):
                 raise await why_held(self._log, run)
 
     def _value(self, end: RunEnd) -> R_co:
-        returns = Any if self._returns is None else self._returns.value
+        returns = Any if self._task is None else self._task.returns.value
         try:
             value = guarded(self._log.codec).decode(end.result or b"null", returns)
         except DecodingError as error:
@@ -194,7 +183,7 @@ class Run(Generic[R_co]):
             )
         return cast("R_co", value)
 
-    def _outcome(self, end: RunEnd) -> R_co:  # noqa: C901
+    def _outcome(self, end: RunEnd) -> R_co:
         if end.purged:
             raise self._key.error(self.id, *end.purged)
         if end.state is RunState.SUCCEEDED:
@@ -203,39 +192,28 @@ class Run(Generic[R_co]):
             raise RunCancelled(f"run {self.id} {WAS_CANCELLED}", run_id=self.id)
         error = end.error
         kind, message, traceback = (error.type, error.message, error.traceback) if error else ("", "", "")
-        message = _without_middle(kind, message)
-        # After an EncodingError, a retry helps only once the user has followed the error's advice.
-        then = "once that is done, " if kind.endswith(".EncodingError") else ""
+        message = without_middle(kind, message)
         store = store_flag(self._log.engine.store.name)
-        retry = another_round = (
-            f"; {then}'effectlog retry {self.id}{store}' gives it another round of attempts"
-        )
-        flags = {}
-        if self._undo is RunState.SUCCEEDED:
-            retry = "; it is undone"
-        elif self._undoes or self._undo is not None:
-            how = "its task undoes its effects" if self._undo is None else state_in_words(self._undo)
-            retry = f"; {how}; see 'effectlog show {self.id}{store}'"
-        elif kind.endswith(".EffectRejected"):
-            retry = ""  # A rejection is final, and its message already says what to do.
-        elif self._needs_call:
-            retry = "" if message.endswith(NEXT_CALL) else f"; the run {NEXT_CALL}"
-            flags["_awaits_next_call"] = True
-        elif is_final(error):
-            retry = "" if message.endswith(ONLY_REPLAYED) else f"; {ONLY_REPLAYED}"
+        step = self._step.line(store) if self._step else ""
+        task, rejected = self._task, kind == type_name(EffectRejected)
+        needs_call = task is not None and task.ignore and not (rejected or task.undoes)
         failed = RunFailed(
-            f"run {self.id} {FAILED_WITH} {kind}: {message}{retry}",
+            sentences(f"run {self.id} {FAILED_WITH} {kind}: {message}", step),
             run_id=self.id,
             type_name=kind,
             message=message,
             traceback=traceback,
-            undone=self._undo is RunState.SUCCEEDED,
-            **flags,
+            undone=self._undone,
+            **({"_awaits_next_call": True} if needs_call else {}),
         )
         if traceback:  # Python prints notes below the message, where users look for their own code.
             failed.add_note(f"\n{TASK_HEADING}\n\n{traceback}")
         if self._replayed:
-            _explain_replay(failed, curable=self._curable and retry == another_round)
+            failed.add_note(f"Run {self.id} had already failed, so this call sent nothing")
+        if self._curable and not (rejected or is_final(error)):  # Few callers log an error's notes.
+            line = 'effectlog: run %s had already failed, and its task lacks retry="caller", so %s. %s'
+            advice = step or look_first(self.id).line(store)
+            logger.warning(line, self.id, "this call sent nothing", advice, extra={"run_id": self.id})
         if end.error_fields is not None:
             _fields[failed] = end.error_fields, guarded(self._log.codec)
         raise failed
@@ -309,30 +287,27 @@ class Run(Generic[R_co]):
         await self._log.retry(self.id, force=force)
 
 
+async def outcome_of(run: Run[R], end: RunEnd) -> R:
+    """Return the result, or raise the error with the run's next step. Call this outside attempts."""
+    if end.state is RunState.FAILED:
+        run._step = look_first(run.id)  # noqa: SLF001 - same module
+        restarts = run._task is not None and run._task.by_caller  # noqa: SLF001 - same module
+        with contextlib.suppress(EffectLogError):  # The store's trouble must not hide the run's error.
+            async for now in situations(run._log, [run.id]):  # noqa: SLF001 - same module
+                if now.run.row.state is RunState.FAILED:
+                    run._step = next_step(replace(now, restarts=restarts))  # noqa: SLF001 - same module
+    return results_of([run], [end])[0]
+
+
 def note_undo(run: Run[Any], state: RunState) -> None:
     """Let the run's RunFailed say how its undo has ended."""
-    run._undo = state  # noqa: SLF001 - same module
+    run._undone = state is RunState.SUCCEEDED  # noqa: SLF001 - same module
 
 
 def note_replay(run: Run[Any], task: TaskSpec, *, acted_on: bool) -> None:
-    """Let the run's RunFailed say that the call has only found it. ``acted_on``: by a handler or a caller."""
+    """Let the run's RunFailed say that the call has only found it. ``acted_on``: by an undo or a caller."""
     run._replayed = True  # noqa: SLF001 - same module
-    run._curable = not (acted_on or task.on_dead or task.by_caller)  # noqa: SLF001 - same module
-
-
-def _explain_replay(failed: RunFailed, *, curable: bool) -> None:
-    cures = (
-        "To try again, run 'effectlog retry' once, or declare retry=\"caller\" in @durable_task, so that each "
-        "call does. Neither repeats a completed effect."
-    )
-    failed.add_note(
-        f"This error is a replay: run {failed.run_id} had already failed under this key, so the task was "
-        f"not executed again. {f'{cures} ' if curable else ''}A new key would send every request again, "
-        "even those that were applied. Use one only if nothing was, as after a declined card"
-    )
-    if curable:  # A caller that logs only the error's text sees no note.
-        line = "effectlog: run %s had already failed, so this call only raises its stored error. %s"
-        logger.warning(line, failed.run_id, cures, extra={"run_id": failed.run_id})
+    run._curable = not (acted_on or task.on_dead or task.undoes or task.by_caller)  # noqa: SLF001 - same module
 
 
 # --- The task's own error -----------------------------------------------------------------------------------
@@ -374,24 +349,14 @@ async def why_held(log: RunService, run: StoredRun) -> RunHeld:
     questions = (await log.record_of(run)).questions
     asked = [question.effect_key for question in questions if question.open]
     doubts = doubts_that_hold(run.effects, asked=bool(asked))
-    store = store_flag(log.engine.store.name)
-    show, why = f"'effectlog show {run_id}{store}'", []
-    if doubts:
-        options = f"--applied JSON|--not-applied --by YOU{store}"
-        why.append(
-            f"effect {', '.join(doubts)} is in doubt and waits for a decision; see {show}, then "
-            f"'{effect_command('resolve', run_id, doubts[0], options)}'"
-        )
-        mails = (contract_of(one) for one in run.effects if one.key in doubts and one.name == MAIL)
-        why += [one_line(mail.look_up) for mail in mails if mail and mail.look_up]  # Its key is only a hash.
-    if asked:
-        why.append(
-            f"effect {', '.join(asked)} waits for an approval; {show} shows the question and the "
-            "commands that answer it"
-        )
-    reasons = "; ".join(why) or f"see {show}"  # The question was just answered or has just expired.
+    now = await unfinished(log, run)
+    mails = (contract_of(one) for one in run.effects if one.key in doubts and one.name == MAIL)
     held = RunHeld(
-        f"run {run_id} is held: {reasons}",
+        sentences(
+            f"{why_it_is_held(now)}, so run {run_id} is held",
+            *(one_line(mail.look_up) for mail in mails if mail and mail.look_up),  # Its key is only a hash.
+            next_step(now).line(store_flag(log.engine.store.name)),
+        ),
         run_id=run_id,
         effect_keys=[*doubts, *asked],
         in_doubt=tuple(effect.name for effect in run.effects if effect.key in doubts),
@@ -406,39 +371,10 @@ async def why_held(log: RunService, run: StoredRun) -> RunHeld:
     return held
 
 
-_ENDED = re.compile(rf"(?:\.\.\. )?run ({RUN_ID.pattern}) (?:{WAS_CANCELLED}|{FAILED_WITH} (\S+): )")
-"""Matches the start of a RunFailed or RunCancelled message."""
-_ENDED_WITH_ANOTHER = (type_name(RunFailed), type_name(RunCancelled))
-_MOST_LINKS = 40
-
-
-def _links(kind: str, message: str) -> list[re.Match[str]]:
-    """Return the parts of an error's message that name the runs through which it has come up."""
-    found: list[re.Match[str]] = []
-    while kind in _ENDED_WITH_ANOTHER and (match := _ENDED.match(message, found[-1].end() if found else 0)):
-        found.append(match)
-        kind = match[3]
-    return found
-
-
-def _without_middle(kind: str, message: str) -> str:
-    """Shorten a long chain of runs, because a stored message loses its end, where the cause stands."""
-    links = _links(kind, message)
-    if len(links) <= _MOST_LINKS:
-        return message
-    cause = message[links[-1].start() :].removeprefix("... ")
-    return f"{message[: links[_MOST_LINKS - 1].start()]}... {cause}"
-
-
-def failed_runs(error: ErrorInfo | None) -> list[str]:
-    """Return the ids of the failed or cancelled runs that this error names, direct cause first."""
-    return [] if error is None else [link[1] for link in _links(error.type, error.message)]
-
-
 def _first_error(failed: RunFailed) -> tuple[str, str]:
     """Return the type and the text of the error that has come up through the runs that this run awaited."""
     name, message = failed.type_name, as_run_failed(failed).__dict__["message"]
-    links = [link for link in _links(name, message) if link[3]]
+    links = [link for link in links_in(name, message) if link[3]]
     return (links[-1][3], message[links[-1].end() :]) if links else (name, message)
 
 
@@ -573,28 +509,14 @@ async def _check_for_worker(log: RunService, run_id: str, line: tuple[str, int])
             return
         own = sorted(name for name in names if not name.startswith(PREFIX))
         others = f"; the live workers know {', '.join(own)}" if own else ""
-        why = await queue_wait(log, row.task) or (
-            f"no live worker knows its task {row.task}{others}. The run is stored and waits: start a worker "
-            "that imports the task ('effectlog worker MODULE', or 'async with log.worker()'), or execute it "
-            "here with log.run(...)"
+        queue, step = await queue_of(log, row.task), await step_of(log, run_id)
+        why = f"no live worker knows its task {row.task}{others}"
+        if row.needs_call or queue:
+            why = f"its task {row.task} " + ("has ignore=" if row.needs_call else f"needs the queue {queue}")
+        advice = step.line(store_flag(log.engine.store.name))
+        warn(
+            sentences(f"result() waits for run {run_id}, and {why}", advice),
+            line,
+            run_id=run_id,
+            task=row.task,
         )
-        if row.needs_call:
-            why = f"that run {NEXT_CALL}, because its task {row.task} has ignore=. Call the task instead"
-        warn(f"result() waits for run {run_id}, and {why}", line, run_id=run_id, task=row.task)
-
-
-async def queue_wait(log: RunService, task: str) -> str:
-    """Say which worker to start for an unserved task, or return "" if it has no known queue."""
-    queue = queues_of(map(order_of, await log.engine.read(log.engine.store.workers()))).get(task)
-    return f"task {task} needs {worker_of(queue)}" if queue else ""
-
-
-async def served_tasks(log: RunService) -> frozenset[str]:
-    """Return the tasks that live workers have registered. Call this on the engine's loop."""
-    store = log.engine.store
-    rows = await store.workers()
-    dead = await store.liveness.dead(frozenset(row.owner for row in rows))
-    oldest = store.clock.wall() - SILENT_AFTER
-    return frozenset(
-        task for row in rows if row.owner not in dead and row.beat_at >= oldest for task in row.tasks
-    )

@@ -17,6 +17,7 @@ from effectlog._base.validation import is_storable
 from effectlog._core import telemetry
 from effectlog._core.attempt.stop import Cancelled, Lost
 from effectlog._core.engine.engine import Runtime
+from effectlog._core.next_step import look_first
 from effectlog._core.runs.records import folded, longest_word, run_record
 from effectlog._core.runs.resolve import Decision, check_settled, effect_of, named_effect, settle_command
 from effectlog._core.runs.send import not_found, signal_command, state_after
@@ -171,7 +172,7 @@ class RunService:
         else:
             reason = f"it is {outcome.state}, and only failed and cancelled runs are retried"
             if outcome.state is RunState.HELD:
-                reason += "; resolve its effect in doubt instead"
+                reason += f". {look_first(run_id).line(store_flag(self.engine.store.name))}"
             elif outcome.state is RunState.SUCCEEDED:
                 reason += f". {self.how_to_repeat(run_id)}"
         raise ActionRefused(f"run {run_id} is not retried: {reason}", run_id=run_id, reason=reason)

@@ -7,24 +7,21 @@ the first try, for a dead letter, and whenever the error type is new for the run
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
 from types import TracebackType
 from typing import Any
 
-from effectlog._base.error_info import describe, is_final, leaves, with_causes
+from msgspec.structs import replace
+
+from effectlog._base.error_info import describe, failed_runs, leaves, with_causes
 from effectlog._base.internals.callers import without_our_frames
-from effectlog._base.model import (
-    WORKER_LOST,
-    AttemptOutcome,
-    RunState,
-)
-from effectlog._base.printable import ONLY_REPLAYED, sent_by_retry
+from effectlog._base.model import WORKER_LOST, AttemptOutcome, ErrorInfo, Policy, RunState
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.effects.after_error import without_advice
+from effectlog._core.features.once.marks import joined_keys
+from effectlog._core.next_step import Situation, look_first, next_step, why_it_is_held
 from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag
-from effectlog.store.rows import EffectRow, NewRun
-from effectlog.store.rules.holds_and_waits import doubts_that_hold
+from effectlog.store.rows import NewRun
 from effectlog.store.rules.undo import is_child
 
 logger = logging.getLogger("effectlog")
@@ -41,53 +38,38 @@ def report_end(
         return  # Another process already ended the attempt and logged it.
     if command.outcome in (AttemptOutcome.HELD, AttemptOutcome.WAITED):
         report_late_error(attempt, error)
+    raised = _raised(error)
     if moved.state is RunState.HELD:
+        now = _situation(attempt, command, moved.state)
         logger.warning(
-            # Omit the reasons for the hold, because they may contain a destination's response.
-            "effectlog: %s %s",
-            _named(attempt),
-            _held_message(attempt, command),
-            exc_info=_raised(error) if command.outcome is AttemptOutcome.ERROR else None,
+            # Omit the errors' texts, because they may contain a destination's response.
+            "effectlog: %s, so %s is held. %s",
+            *(why_it_is_held(now), _named(attempt), next_step(now).line(store_flag(attempt.store_name))),
+            exc_info=raised if command.outcome is AttemptOutcome.ERROR else None,
             extra=attempt.extra,
         )
-    elif moved.state is RunState.FAILED and attempt.quit_in(error):
-        line = "effectlog: %s has quit, and the run is a dead letter; %s"
-        logger.error(line, _named(attempt), _after_failure(attempt, command), extra=attempt.extra)
     elif moved.state is RunState.FAILED:
         has_caller = attempt.task.by_caller and not attempt.host.is_worker  # A worker's run may have none.
+        quit_ = attempt.quit_in(error)
         logger.log(
-            logging.WARNING if has_caller else logging.ERROR,
-            "effectlog: %s failed (%s), and the run is a dead letter%s; %s%s",
-            _named(attempt),
-            _count(attempt, command),
-            " until it is called again" if attempt.task.restarts_after(command.error) else "",
-            _after_failure(attempt, command),
-            _why(attempt, command, ". The cause"),
-            exc_info=None if has_caller else _raised(error),
+            logging.WARNING if has_caller and not quit_ else logging.ERROR,
+            "effectlog: %s. So %s has failed%s. %s",
+            "the task has quit" if quit_ else _why(attempt, command),
+            *(_named(attempt), _after_tries(attempt, command)),
+            after_failure(_situation(attempt, command, moved.state), command.on_dead, attempt.store_name),
+            exc_info=None if has_caller or quit_ else raised,
             extra=_about_error(attempt, command),
         )
     elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.HELD:
-        logger.info(
-            "effectlog: %s was answered while the run was being held, so the run resumes at once",
-            _named(attempt),
-            extra=attempt.extra,
-        )
-    elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.RELEASED and command.error:
-        logger.warning(  # Nothing is wrong with the task.
-            "effectlog: %s was released, and the run is tried again in %.1f s%s",
-            _named(attempt),
-            command.delay,
-            _why(attempt, command),
-            extra=_about_error(attempt, command),
-        )
+        line = "effectlog: %s was answered while it was being held, so it resumes at once"
+        logger.info(line, _named(attempt), extra=attempt.extra)
     elif moved.state is RunState.PENDING and command.outcome is not AttemptOutcome.WAITED and command.error:
+        released = command.outcome is AttemptOutcome.RELEASED  # Nothing is wrong with the task.
         logger.warning(
-            "effectlog: %s failed (%s), and the run is tried again in %.1f s%s",
-            _named(attempt),
-            _count(attempt, command),
-            command.delay,
-            _why(attempt, command),
-            exc_info=_raised(error) if _is_new_error(attempt, command) else None,
+            "effectlog: %s. So %s is tried again in %.1f s (%s)",
+            *(_why(attempt, command), _named(attempt), command.delay),
+            "this uses up no try" if released else _next_try(attempt),
+            exc_info=raised if not released and _is_new_error(attempt, command) else None,
             extra=_about_error(attempt, command),
         )
 
@@ -99,54 +81,54 @@ def report_late_error(attempt: Attempt, error: BaseException | None) -> None:
         if all(isinstance(cause, Exception) for cause in with_causes(leaf)):
             info = describe(leaf)
             logger.warning(
-                "effectlog: %s had already ended when its body raised an error, which uses up no try; check "
-                "whether another attempt would raise it too. The error: %s: %s",
-                _named(attempt),
-                info.type,
-                info.message,
+                "effectlog: %s: %s, raised after attempt %s of %s had ended. That uses up no try; check "
+                "whether another attempt would raise it too",
+                *(info.type, info.message, attempt.fence.attempt, _named(attempt)),
                 exc_info=_raised(leaf),
                 extra=attempt.extra,
             )
             return
 
 
-def _after_failure(attempt: Attempt, command: c.EndAttempt) -> str:
-    if attempt.run.row.needs_call:
-        return "that call brings its own ignored arguments"
-    if is_final(command.error) and not attempt.task.undoes:
-        return ONLY_REPLAYED
-    return retry_advice(attempt.run_id, attempt.journal.values(), attempt.store_name, command.on_dead)
+def _situation(attempt: Attempt, command: c.EndAttempt, state: RunState) -> Situation:
+    """Return the run as the command has left it, without a read of the store."""
+    effects = [
+        replace(effect, policy=Policy.HOLD) if effect.key in command.holds else effect
+        for effect in attempt.journal.values()
+    ]
+    row = replace(attempt.run.row, state=state, error=command.error)
+    run = replace(attempt.run, row=row, effects=effects, marks=[*attempt.marks.rows.values()])
+    made_runs = attempt.marks.made_runs or any(joined_keys(run.marks))
+    return Situation(run, asked=command.asks, restarts=attempt.task.by_caller, made_runs=made_runs)
 
 
-def retry_advice(run_id: str, effects: Iterable[EffectRow], store_name: str, child: NewRun | None) -> str:
-    """Return advice with the command that retries a dead letter and the requests that it would send.
-
-    ``child`` is the run that the failure created, which may reverse effects that a retry would replay.
-    """
-    if child is not None and is_child(run_id, child.idempotency_key):
-        return f"run {child.id} undoes its effects"
-    store, in_doubt = store_flag(store_name), sum(effect.unsettled for effect in effects)
-    first = "" if child is None else f"; see first what run {child.id} of {child.task} does about it"
-    return f"'effectlog retry {run_id}{store}' tries it again: {sent_by_retry(in_doubt, store)}{first}"
+def after_failure(now: Situation, child: NewRun | None, store_name: str) -> str:
+    """Return the next step of a run that has just failed. ``child`` is its undo or its ``on_dead=`` run."""
+    row = now.run.row
+    if child is not None and is_child(row.id, child.idempotency_key):
+        now = replace(now, undo=child.id)
+    elif child is not None:
+        now = replace(now, handled=f"Run {child.id} of {child.task} handles the failure")
+    # Only the store has what its relatives have done.
+    related = now.run.parent_id or now.made_runs or failed_runs(row.error)
+    step = look_first(row.id) if related and not now.undo else next_step(now)
+    return step.line(store_flag(store_name))
 
 
 def _named(attempt: Attempt) -> str:
     key = attempt.run.idempotency_key
-    order = "" if key is None else f" for {key!r}"
-    return f"attempt {attempt.fence.attempt} of run {attempt.run_id} ({attempt.task.name}){order}"
+    return f"run {attempt.run_id} of {attempt.task.name}" + ("" if key is None else f" for {key!r}")
 
 
-def _count(attempt: Attempt, command: c.EndAttempt) -> str:
-    """Count the errors or crashes towards their limit. The attempt's number also counts waits and holds."""
-    retry = attempt.task.retry
-    made = min(attempt.run.row.errors + 1, retry.max_attempts)
-    if command.error is not None and command.error.type == WORKER_LOST:
-        return f"crash {attempt.run.row.crashes} of {retry.max_crashes} allowed"
-    if attempt.task.by_caller and command.state is RunState.FAILED:
-        return "retry='caller'"
-    text = f"error {made}" + ("" if retry.max_attempts >= _ENDLESS else f" of {retry.max_attempts} allowed")
-    in_vain = command.state is RunState.FAILED and not retry.ends_after_error(made)
-    return f"{text}, and another attempt would fail the same" if in_vain else text
+def _next_try(attempt: Attempt) -> str:
+    """Count the errors towards their limit. The attempt's number would also count waits and holds."""
+    most = attempt.task.retry.max_attempts
+    return f"try {attempt.run.row.errors + 2}" + ("" if most >= _ENDLESS else f" of {most}")
+
+
+def _after_tries(attempt: Attempt, command: c.EndAttempt) -> str:
+    tries, crashed = attempt.run.row.errors + 1, command.error and command.error.type == WORKER_LOST
+    return "" if crashed or tries == 1 else f" after {tries} tries"
 
 
 def _is_new_error(attempt: Attempt, command: c.EndAttempt) -> bool:
@@ -161,12 +143,10 @@ def _raised(
     return None if error is None else (type(error), error, without_our_frames(error) or error.__traceback__)
 
 
-def _why(attempt: Attempt, command: c.EndAttempt, before: str = "") -> str:
-    if command.error is None:
-        return ""
-    failed = _failed_effect(attempt, command)
+def _why(attempt: Attempt, command: c.EndAttempt) -> str:
+    failed, error = _failed_effect(attempt, command), command.error or ErrorInfo("an error", "")
     where = "" if failed is None else f"effect {failed!r} raised "
-    return f"{before}: {where}{command.error.type}: {command.error.message}"
+    return f"{where}{error.type}: {error.message}".rstrip(".: ")
 
 
 def _failed_effect(attempt: Attempt, command: c.EndAttempt) -> str | None:
@@ -182,17 +162,3 @@ def _failed_effect(attempt: Attempt, command: c.EndAttempt) -> str | None:
 def _about_error(attempt: Attempt, command: c.EndAttempt) -> dict[str, Any]:
     failed = _failed_effect(attempt, command)
     return attempt.extra if failed is None else {**attempt.extra, "effect_key": failed}
-
-
-def _held_message(attempt: Attempt, command: c.EndAttempt) -> str:
-    """Describe the decision that the run needs, and the command that shows the details."""
-    show, asked = f"'effectlog show {attempt.run_id}{store_flag(attempt.store_name)}'", command.asks
-    asks = (
-        f"asks whether effect {', '.join(map(repr, asked))} may be sent, and the run waits for the answer; {show} "
-        "prints the question, and the commands that approve and reject it"
-    )
-    doubts = command.holds or doubts_that_hold(attempt.journal.values(), asked=bool(asked))
-    if not doubts:
-        return asks
-    held = f"left effect {', '.join(map(repr, doubts))} in doubt, and the run is held for a decision; {show} shows why"
-    return f"{held}. It also {asks}" if asked else held

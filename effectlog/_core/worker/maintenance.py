@@ -32,6 +32,7 @@ from effectlog._core.worker.takeover import forget_owners
 from effectlog._core.worker.worker_status import report
 from effectlog.errors import ConfigurationError, EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
+from effectlog.store.from_url import store_flag
 from effectlog.store.optional_reads import key_keeper
 from effectlog.store.protocol import Concurrent, RunFilter
 
@@ -108,7 +109,7 @@ async def purge(
             (tell or logger.warning)(
                 f"effectlog: a purge has deleted {counted(purged.failed, 'dead letter')}, whose completed effects "
                 "stay done and whose other steps will never run. Retry or undo dead letters before they get this "
-                "old; 'effectlog runs --state failed' lists them"
+                f"old; 'effectlog runs --state failed{store_flag(engine.store.name)}' lists them"
             )
         yield purged.count
         if max(purged.count, purged.expired) < limit:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from effectlog._base import user_warnings
 from effectlog._base.model import WORKER_LOST, AttemptOutcome, ErrorInfo, RunState
@@ -18,13 +19,15 @@ from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.engine.batches import is_busy
 from effectlog._core.engine.engine import Engine
 from effectlog._core.engine.store_outage import log_level
-from effectlog._core.worker.attempt_log import retry_advice
+from effectlog._core.next_step import Situation, look_first
+from effectlog._core.worker.attempt_log import after_failure
 from effectlog._core.worker.crash_count import crashes_without_progress
 from effectlog._core.worker.lease_renewal import why_lapsed
 from effectlog._core.worker.outcome import dead_letter_run
 from effectlog.codec import Codec
 from effectlog.errors import CodecUnavailable, EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
+from effectlog.store.from_url import store_flag
 from effectlog.store.protocol import Store
 from effectlog.store.rows import RunRow, StoredRun
 
@@ -54,9 +57,11 @@ class Abandoned(Struct, frozen=True):
         level, became = _BECAME.get(moved.state, (logging.INFO, ""))
         run, whole = self.run, self.whole
         key = None if whole is None else whole.idempotency_key
-        if whole is not None and moved.state is RunState.FAILED and not run.needs_call:
-            advice = retry_advice(run.id, whole.effects, store, self.command.on_dead)
-            became += f" after crash {run.crashes + 1}; {advice}"
+        if whole is not None and moved.state is RunState.FAILED:
+            now = Situation(replace(whole, row=replace(run, state=moved.state, error=self.command.error)))
+            became += f" after crash {run.crashes + 1}. {after_failure(now, self.command.on_dead, store)}"
+        elif moved.state is RunState.HELD:
+            became += f". {look_first(run.id).line(store_flag(store))}"
         logger.log(
             level,
             "effectlog: run %s of %s%s is taken over from attempt %s: %s%s",

@@ -70,7 +70,7 @@ def warn_of_kept_failure(attempt: Attempt, what: str, task: str, run_id: str) ->
         warn(
             f"{what} in run {attempt.run_id} doesn't restart the failed run {run_id}, and raises its old error: "
             "the calling run has waited for that failure, or has recorded something after it, even in "
-            "concurrent code. Call the task from outside, or from a run with another key",
+            "concurrent code. Call the task from outside this run",
             attempt.task.function,
             **attempt.extra,
         )

@@ -26,7 +26,8 @@ def error_text(error: ErrorInfo | None) -> str:
     if error is None:
         return ""
     name = _OURS.sub(r"\1", error.type)
-    return plain(error.message) if error.type == "effectlog.EffectHeld" else f"{name}: {error.message}"
+    message = error.message if name == error.type else plain(error.message)
+    return message if error.type == "effectlog.EffectHeld" else f"{name}: {message}"
 
 
 def effect_state(effect: EffectRecord) -> str:
@@ -38,7 +39,7 @@ def why_replayed(effect: EffectRecord) -> str:
     """Explain why no attempt sends an effect that has ``followed_by``."""
     return (
         f"Its error is replayed, because the task went on to {effect.followed_by}, and a later step may "
-        "have replaced it. A retry doesn't send it; only a new run would."
+        "have replaced it. A retry doesn't send it."
     )
 
 

@@ -11,10 +11,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from effectlog._base.inputs import BLANKS, QUOTES, stray_character, visible
-from effectlog._base.model import MarkKind
+from effectlog._base.model import RUN_ID, MarkKind
 from effectlog._base.printable import shell_word, shown
 from effectlog._base.validation import LONGEST_NAME, is_storable
-from effectlog._core.runs.find import MOST_NAMED, RUN_ID, refuse_stray, some_of
+from effectlog._core.runs.find import MOST_NAMED, refuse_stray, some_of
 from effectlog._core.runs.purged import Key
 from effectlog._core.runs.service import RunService
 from effectlog._tools.operator.parsing import plain_dashes, read_id

@@ -21,18 +21,15 @@ _TERMS = {
 }
 """Outcomes of attempts and kinds of marks."""
 _PHRASES = {
-    "no contract says that the destination checks that id": "the destination may carry it out twice",
-    "is a second effect": "is carried out again",
-    "the destination deduplicates by that id": "the destination recognises a repeat",
-    "may have forgotten the id": "may no longer recognise a repeat",
-    "forgets an id after responding with a 5xx": "doesn't recognise a repeat after a server error",
-    "a new id is a new operation": "the destination treats it as a new request",
-    "its answer is taken over, nothing is sent": "the run uses the result that you enter",
     "its policy is to hold": "its outcome is unknown, so a person must decide",
     "the send horizon passed": "the time for a safe repeat ended",
     " (send horizon passed)": "",
+    "; an effect has failed permanently, and every attempt sees that again: make a new run, with another key; "
+    "it repeats this run's completed effects": "",
+    ". To send it anyway, start a new run": "",
     "__main__.": "",
 }
+"""What earlier builds have stored in errors. Some of it is harmful advice."""
 MANY_DOUBTS = 5
 """The number of doubts from which ``doctor`` and the web page name the commands for many."""
 RELEASE_MANY = (
@@ -42,7 +39,7 @@ RELEASE_MANY = (
 
 
 def plain(text: str) -> str:
-    """Reword a term or a sentence that effectlog wrote. Never pass an application's own text."""
+    """Reword a term or a sentence that effectlog has stored. Never pass an application's own text."""
     for phrase, better in _PHRASES.items():
         text = text.replace(phrase, better)
     return _TERMS.get(text, text)

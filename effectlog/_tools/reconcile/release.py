@@ -17,7 +17,7 @@ from effectlog._base.printable import NEXT_CALL, one_line
 from effectlog._core.runs.doubts import DoubtFilter, contract_name, danger_of, doubts, first_sent
 from effectlog._core.runs.records import folded
 from effectlog._core.runs.service import RunService
-from effectlog._tools.operator.words import error_line, plain
+from effectlog._tools.operator.words import error_line
 from effectlog._tools.reconcile.plan import Answer, Note, Plan
 from effectlog._tools.reconcile.reconcile import last_request
 from effectlog.store.rows import EffectRow, StoredDoubt
@@ -58,7 +58,7 @@ async def plan_release(log: RunService, chosen: Selection, on_doubt: Callable[[]
         answers.append(Answer(run.id, effect.key, effect.version, applied=False, value=None, because=error))
         kinds[_kind(doubt, error)] += 1
         if danger := danger_of(effect, log.engine.store.clock):
-            dangers[plain(danger)] += 1
+            dangers[danger] += 1
     twice = (f"{count:,} will happen twice if they did arrive: {why}" for why, count in dangers.most_common())
     counts = (f"{count:,} of {kind}" for kind, count in kinds.most_common())
     return Plan(tuple(answers), tuple(left), unknown=(), warnings=tuple(twice), understood=tuple(counts))

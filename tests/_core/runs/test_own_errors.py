@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from effectlog import EffectLog, Retry, RunFailed, durable_task, effect
-from effectlog._core.runs.run import as_own_error, failed_runs, is_caused_by
+from effectlog._base.error_info import failed_runs
+from effectlog._core.runs.run import as_own_error, is_caused_by
 
 ONCE = Retry(max_attempts=1)
 raising: list[Exception] = []

@@ -125,7 +125,7 @@ def _state_after(command: c.AnswerQuestion, outcome: c.Outcome) -> RunState:
 
 
 def _why(command: c.AnswerQuestion, refused: c.Refused) -> str:  # noqa: PLR0911
-    mark, show = refused.mark, f"'effectlog show {command.run_id}'"
+    mark, show = refused.mark, f"'effectlog show {command.run_id}'"  # The command line adds its store.
     match refused.reason:
         case c.Refusal.CONFLICT if mark is not None:
             return _earlier(mark)

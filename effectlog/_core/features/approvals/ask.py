@@ -191,7 +191,7 @@ def _rejected(attempt: Attempt, key: str, step: str, answer: MarkRow) -> EffectR
     why = f": {verdict.reason}" if verdict.reason else ""
     what = "was not approved in time" if verdict.expired else f"was rejected by {answer.by}{why}"
     return EffectRejected(
-        f"{where} {what}; nothing was sent, and this is final. To send it anyway, start a new run",
+        f"{where} {what}; nothing was sent, and this is final",
         run_id=attempt.run_id,
         effect_key=key,
         by=answer.by,
@@ -202,7 +202,7 @@ def _rejected(attempt: Attempt, key: str, step: str, answer: MarkRow) -> EffectR
 
 def _conflict(call: CallState, names: list[str]) -> BaseException:
     lends = call.attempt.task.ignore  # Other values are no reason for such a task to take a fallback.
-    cure = "call the task again to ask anew" if lends else "call the effect with those, or start a new run"
+    cure = "call the task again to ask anew" if lends else "call the effect with those, and retry the run"
     error = EffectConflict(
         f"effect {call.call.key!r} of run {call.attempt.run_id} is not what a person was asked about: "
         f"{', '.join(names)} differ{'s' if len(names) == 1 else ''}. Nothing was sent. An approval covers "

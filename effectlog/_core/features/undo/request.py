@@ -9,7 +9,7 @@ from typing import NoReturn
 from msgspec.structs import replace
 
 from effectlog._base.model import RunState
-from effectlog._base.printable import effect_command, listed
+from effectlog._base.printable import listed
 from effectlog._base.validation import is_name
 from effectlog._core import telemetry
 from effectlog._core.context import attempt_or_none
@@ -66,12 +66,9 @@ async def _raise_refused(log: RunService, run_id: str, outcome: c.Outcome) -> No
     keys = [effect.key for effect in (await log.summary(run_id)).unsettled]
     if not keys:
         refuse_undo(run_id, "an effect was in doubt until a moment ago; ask again")
-    options = f"--applied JSON|--not-applied --by YOU{store_flag(log.engine.store.name)}"
-    refuse_undo(
-        run_id,
-        f"effect {quoted_list(keys)} is in doubt, and only what happened is undone; decide with "
-        f"'{effect_command('resolve', run_id, keys[0], options)}', then ask for the undo again",
-    )
+    show = f"'effectlog show {run_id}{store_flag(log.engine.store.name)}'"
+    doubt = f"effect {quoted_list(keys)} is in doubt, and only what happened is undone"
+    refuse_undo(run_id, f"{doubt}. Record its outcome, then ask for the undo again: {show}")
 
 
 def refuse_undo(run_id: str, reason: str) -> NoReturn:

@@ -43,7 +43,6 @@ from effectlog.errors import (
     RunNotFound,
 )
 from effectlog.store.commands import Undoable
-from effectlog.store.from_url import store_flag
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import EffectRow, NewRun, StoredRun
 from effectlog.store.rules.undo import (
@@ -261,8 +260,7 @@ def _stop_once(attempt: Attempt, effect: EffectRow, error: Exception) -> None:
         "its undo was not approved" if isinstance(error, EffectRejected) else f"{cause.type}: {cause.message}"
     )
     raise EffectFailed(
-        f"{start}{why}. Undo it by hand if needed; 'effectlog retry {attempt.run_id}"
-        f"{store_flag(attempt.store_name)}' then continues with the effects before it",
+        f"{start}{why}. Undo it by hand if needed; a retry then continues with the effects before it",
         run_id=attempt.run_id,
         effect_key=key,
         type_name=cause.type,

@@ -26,7 +26,7 @@ from effectlog import (
     join,
     sleep,
 )
-from effectlog._core.runs.run import failed_runs
+from effectlog._base.error_info import failed_runs
 
 LONG = 1.2
 sent: list[str] = []
