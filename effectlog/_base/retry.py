@@ -14,16 +14,6 @@ from effectlog._compat.class_names import shown_in
 from effectlog.clock import Duration
 from effectlog.errors import ConfigurationError
 
-_TRIES = ("retries", "max_retries", "attempts", "tries", "stop", "count", "times")
-_PAUSES = ("wait", "interval", "initial_interval", "min_backoff", "factor", "multiplier")
-_ERRORS = ("on", "retry_on", "retry_for", "retry_if", "exceptions")
-_WORDS = {
-    **dict.fromkeys(_TRIES, "write max_attempts=3, which includes the first attempt"),
-    **dict.fromkeys(_PAUSES, "write delay=1.0, backoff=2.0, max_delay=60.0"),
-    **dict.fromkeys(_ERRORS, "every error is tried again but those in give_up_on=(ValueError,)"),
-}
-"""Maps option names from other libraries to advice on the effectlog equivalent."""
-
 
 @shown_in("effectlog")
 @dataclass(frozen=True, slots=True)
@@ -127,4 +117,4 @@ class Retry:
 
 
 # ``dataclass`` generates ``__init__``, so the decorator has to be applied afterwards.
-Retry.__init__ = answers("Retry(...)", _WORDS)(Retry.__init__)  # type: ignore[method-assign]
+Retry.__init__ = answers("Retry(...)")(Retry.__init__)  # type: ignore[method-assign]

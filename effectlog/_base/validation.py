@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import inspect
 import reprlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import timedelta
 from functools import wraps
@@ -135,15 +135,15 @@ def is_name(by: object) -> TypeGuard[str]:
     return isinstance(by, str) and bool(by.strip()) and is_storable(by)
 
 
-def refuse_options(what: str, given: Iterable[str], known: Iterable[str], words: Mapping[str, str]) -> None:
-    """Raise ConfigurationError for an unknown option, suggesting the option that was probably meant."""
+def refuse_options(what: str, given: Iterable[str], known: Iterable[str]) -> None:
+    """Raise ConfigurationError for an unknown option, and list the known ones."""
     for option in given:
         if option not in known:
-            remedy = words.get(option) or f"it has {', '.join(f'{one}=' for one in known)}"
-            raise ConfigurationError(f"{what} has no option {option}=; {remedy}")
+            hint = _on_the_task([option]) or f"; it has {'=, '.join(known)}="
+            raise ConfigurationError(f"{what} has no option {option}={hint}")
 
 
-def answers(what: str, words: Mapping[str, str]) -> Callable[[F], F]:
+def answers(what: str) -> Callable[[F], F]:
     """Return a decorator that checks a function's keyword arguments with ``refuse_options``."""
 
     def decorate(function: F) -> F:
@@ -153,7 +153,7 @@ def answers(what: str, words: Mapping[str, str]) -> Callable[[F], F]:
 
         @wraps(function)
         def call(*args: Any, **kwargs: Any) -> Any:
-            refuse_options(what, kwargs, known, words)
+            refuse_options(what, kwargs, known)
             return function(*args, **kwargs)
 
         return cast("F", call)
@@ -162,74 +162,6 @@ def answers(what: str, words: Mapping[str, str]) -> Callable[[F], F]:
 
 
 # --- Advice for common mistakes -----------------------------------------------------------------------------
-# Callers often use another library's option or method. The errors name the effectlog equivalent.
-
-_TRIES = ("retries", "max_retries", "max_attempts", "attempts", "tries", "stop", "count", "times")
-_PAUSES = (
-    *("delay", "retry_delay", "default_retry_delay", "retry_delay_seconds", "wait", "backoff", "max_delay"),
-    *("retry_backoff", "retry_backoff_max", "retry_jitter", "jitter", "min_backoff", "max_backoff"),
-    *("retry_policy", "autoretry_for", "initial_interval", "interval_seconds", "backoff_factor"),
-)
-_KEYS = ("idempotency_key", "key", "id", "task_id", "job_id", "workflow_id", "unique_key", "deduplication_id")
-_LATER = ("countdown", "wait", "schedule_in", "defer_by", "schedule_to_start_timeout")
-_THEN = ("eta", "run_at", "schedule_at", "scheduled_at", "start_time")
-_LIMITS = ("time_limit", "soft_time_limit", "timeout_seconds", "execution_timeout", "start_to_close_timeout")
-_QUEUES = ("queue", "queue_name", "task_queue")
-
-_RETRY = "write retry=Retry(max_attempts=3), which includes the first attempt"
-_RETRY_PAUSES = "write retry=Retry(delay=1.0, backoff=2.0, max_delay=60.0)"
-_EVERY = "write every='30 2 * * *', or every=timedelta(minutes=5)"
-_CALL_KEY = (
-    "write key='order:{order_id}', or set it per call, as in "
-    "log.enqueue(task.with_options(idempotency_key=...), ...)"
-)
-_CALL_DUE = "set it per call, as in log.enqueue(task.with_options(delay=60), ...)"
-_ON_THE_TASK = {
-    "priority": "declare it with @durable_task(priority=10), and declare two tasks for two priorities",
-    "fair_key": "declare it with @durable_task(fair_key='{tenant}')",
-    **dict.fromkeys(_QUEUES, "declare it with @durable_task(queue='mail')"),
-}
-
-OF_TASKS = {
-    **dict.fromkeys(_QUEUES, "write queue='mail'"),
-    **dict.fromkeys(("at", *_THEN, *_LATER), _CALL_DUE),
-    **dict.fromkeys(_PAUSES, _RETRY_PAUSES),  # On a task, "wait" means a retry delay.
-    **dict.fromkeys(_TRIES, _RETRY),
-    **dict.fromkeys(_KEYS, _CALL_KEY),
-    **dict.fromkeys(_LIMITS, "write timeout=30"),
-    **dict.fromkeys(("event", "events", "trigger"), "write on='order.placed'"),
-    **dict.fromkeys(("cron", "crontab", "schedule", "interval", "periodic", "run_every"), _EVERY),
-    **dict.fromkeys(("max_concurrency", "concurrency_limit", "limit"), "write concurrency=10"),
-}
-OF_EFFECTS = {
-    **_ON_THE_TASK,
-    **dict.fromkeys(_PAUSES, _RETRY_PAUSES),
-    **dict.fromkeys(_TRIES, _RETRY),
-    **dict.fromkeys(_LIMITS, "write timeout=30"),
-    **dict.fromkeys(_KEYS, "write key='charge:{order_id}'; the key for the destination is operation_id()"),
-}
-OF_CALLS = {
-    **_ON_THE_TASK,
-    **dict.fromkeys(_KEYS, "write idempotency_key='order:A-42'"),
-    **dict.fromkeys(_LATER, "write delay=60"),
-    **dict.fromkeys(_THEN, "write at=datetime(..., tzinfo=UTC)"),
-}
-_CALLS = (
-    *("delay", "apply_async", "apply", "s", "si", "send", "send_with_options", "submit", "enqueue", "kiq"),
-    *("defer", "defer_async", "spawn", "schedule", "push", "start", "run"),
-)
-"""The names of the methods that start a task in other libraries."""
-
-
-def no_attribute(name: str, call: str, attribute: str, error: AttributeError) -> AttributeError:
-    """Return the AttributeError for a task, with advice if the caller tried another library's API."""
-    if attribute not in _CALLS:
-        return error
-    return AttributeError(
-        f"task {name} has no {attribute!r}; 'await log.enqueue({call}, ...)' stores a run for a worker, and "
-        f"'await log.run({call}, ...)' executes one here (log.sync.enqueue and log.sync.run without await). "
-        f"Set per-call options with {call}.with_options(idempotency_key=, delay=, at=)"
-    )
 
 
 def no_task(given: Any) -> ConfigurationError:
@@ -257,15 +189,14 @@ def no_task(given: Any) -> ConfigurationError:
 
 def hint_for_call(call: str, given: Iterable[str], parameters: Iterable[str], options: Iterable[str]) -> str:
     """Return a hint to append to the TypeError if the caller passed a call option as a task argument."""
-    given = [name for name in given if name not in parameters]
-    missing = [name for name in given if name in options]
-    if missing:
-        named = ", ".join(f"{name}=..." for name in missing)
-        return f"; options of a call go into {call}.with_options({named})"
-    meant = next((OF_CALLS[name] for name in given if name in OF_CALLS), None)
-    if meant in _ON_THE_TASK.values():
-        return f"; {meant}"
-    return f"; options of a call go into {call}.with_options(...): {meant}" if meant else ""
+    unknown = [name for name in given if name not in parameters]
+    named = ", ".join(f"{name}=..." for name in unknown if name in options)
+    return f"; options of a call go into {call}.with_options({named})" if named else _on_the_task(unknown)
+
+
+def _on_the_task(given: Iterable[str]) -> str:
+    misplaced = (name for name in given if name in ("priority", "queue", "fair_key"))
+    return next((f"; declare it with @durable_task({name}=...)" for name in misplaced), "")
 
 
 def refuse_bare(decorator: str, key: Any) -> None:

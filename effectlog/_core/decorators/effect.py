@@ -17,7 +17,7 @@ from effectlog._base.internals.callers import users_level
 from effectlog._base.model import Policy
 from effectlog._base.retry import Retry
 from effectlog._base.user_warnings import FirstTime, warn, warn_caller
-from effectlog._base.validation import OF_EFFECTS, answers, error_types, refuse_bare, seconds
+from effectlog._base.validation import answers, error_types, refuse_bare, seconds
 from effectlog._core import context
 from effectlog._core.child_processes import SentByValue, started_by
 from effectlog._core.context import Request, place
@@ -52,7 +52,7 @@ from effectlog.errors import ConfigurationError, EffectLogWarning
 F = TypeVar("F")
 
 
-@answers("@effect", OF_EFFECTS)
+@answers("@effect")
 def effect(
     key: str | Callable[..., str],
     *,

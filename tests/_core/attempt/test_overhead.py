@@ -89,12 +89,6 @@ async def test_the_short_stack_walk_still_finds_wait_for(log: EffectLog) -> None
     assert await log.run(asks_where_it_is) == [True, False]
 
 
-async def test_an_enqueue_builds_no_error_message(log: EffectLog) -> None:
-    with counted("effectlog._base.validation") as calls:
-        await log.enqueue(replays)
-    assert "no_attribute" not in calls
-
-
 async def test_a_result_without_a_timeout_sets_none_up(log: EffectLog) -> None:
     run = await log.enqueue(asks_where_it_is)
     async with log.worker():

@@ -33,7 +33,7 @@ def declared(**options: Any) -> Any:
         ({"fair_key": "{customer}"}, r"\(fair_key=\).*customer"),
         ({"fair_key": True}, r"\(fair_key=\).*neither a template"),
         ({"fair_key": send, "on": "signed.up"}, "its fair_key= must be a template"),
-        ({"queue_name": "mail"}, "write queue='mail'"),
+        ({"queue_name": "mail"}, "it has .*queue="),
     ],
 )
 def test_a_wrong_declaration_is_refused(options: dict[str, Any], match: str) -> None:
@@ -60,9 +60,9 @@ def test_a_declaration_keeps_plain_values(options: dict[str, Any], expected: obj
 async def test_the_options_in_other_places_point_to_the_task() -> None:
     task = declared()
     async with EffectLog(":memory:") as log:
-        for name in ("priority", "queue", "queue_name", "fair_key"):
+        for name in ("priority", "queue", "fair_key"):
             given: Any = {name: 1}
-            hint = rf"; declare it with @durable_task\({name.removesuffix('_name')}="
+            hint = rf"; declare it with @durable_task\({name}="
             for misplaced in task.with_options, effect:
                 with pytest.raises(ConfigurationError, match=hint):
                     misplaced(**given)

@@ -27,7 +27,7 @@ REFUSED: dict[str, tuple[dict[str, Any], str]] = {
     "another wrong word": ({"every": "0 2 * * *", "overlap": "kill"}, "'queue' or 'skip'"),
     "no schedule": ({"overlap": "skip"}, "give every= as well"),
     "an event": ({"every": "0 2 * * *", "on": "order.placed"}, "every= and on="),
-    "another library's word": ({"cron": "0 2 * * *"}, "write every="),
+    "another library's word": ({"cron": "0 2 * * *"}, "it has .*every="),
 }
 
 
