@@ -123,56 +123,28 @@ if TYPE_CHECKING:
     from effectlog.codec import Codec, JsonCodec
     from effectlog.log import EffectLog, current_log
 
-_LATER = {
-    "Answered": "_base.model",
-    "Applied": "_base.model",
-    "AttemptOutcome": "_base.model",
-    "AttemptRecord": "_base.model",
-    "BlockingSignal": "_core.decorators.waits",
-    "BlockingWithin": "_core.runs.within",
-    "Codec": "codec",
-    "CurrentAttempt": "_core.context",
-    "Destination": "_base.contract",
-    "DoubtChoice": "_base.model",
-    "DoubtRecord": "_base.model",
-    "EffectLog": "log",
-    "EffectRecord": "_base.model",
-    "EffectState": "_base.model",
-    "Erasure": "_core.runs.erase",
-    "ErrorInfo": "_base.model",
-    "JsonCodec": "codec",
-    "LimitRecord": "_base.model",
-    "MarkKind": "_base.model",
-    "MarkRecord": "_base.model",
-    "NotApplied": "_base.model",
-    "QuestionRecord": "_base.model",
-    "Rate": "_base.contract",
-    "Retry": "_base.retry",
-    "Run": "_core.runs.run",
-    "RunRecord": "_base.model",
-    "RunState": "_base.model",
-    "RunSummary": "_base.model",
-    "ScheduleRecord": "_base.model",
-    "Signal": "_core.decorators.waits",
-    "Task": "_core.decorators.task",
-    "Unknown": "_base.model",
-    "Waiting": "_base.model",
-    "Within": "_core.runs.within",
-    "Worker": "_core.worker.worker",
-    "carry": "_core.carried",
-    "caused_by": "_base.caused_by",
-    "current_attempt": "_core.context",
-    "current_log": "log",
-    "current_transaction": "_core.context",
-    "durable_task": "_core.decorators.task",
-    "effect": "_core.decorators.effect",
-    "fact": "_core.decorators.waits",
-    "join": "_core.runs.run",
-    "operation_id": "_core.context",
-    "signal": "_core.decorators.waits",
-    "sleep": "_core.decorators.waits",
-    "sleep_until": "_core.decorators.waits",
+_NAMES_IN = {
+    "_base.caused_by": "caused_by",
+    "_base.contract": "Destination Rate",
+    "_base.model": (
+        "Answered Applied AttemptOutcome AttemptRecord DoubtChoice DoubtRecord EffectRecord EffectState "
+        "ErrorInfo LimitRecord MarkKind MarkRecord NotApplied QuestionRecord RunRecord RunState RunSummary "
+        "ScheduleRecord Unknown Waiting"
+    ),
+    "_base.retry": "Retry",
+    "_core.carried": "carry",
+    "_core.context": "CurrentAttempt current_attempt current_transaction operation_id",
+    "_core.decorators.effect": "effect",
+    "_core.decorators.task": "Task durable_task",
+    "_core.decorators.waits": "BlockingSignal Signal fact signal sleep sleep_until",
+    "_core.runs.erase": "Erasure",
+    "_core.runs.run": "Run join",
+    "_core.runs.within": "BlockingWithin Within",
+    "_core.worker.worker": "Worker",
+    "codec": "Codec JsonCodec",
+    "log": "EffectLog current_log",
 }
+_LATER = {name: module for module, names in _NAMES_IN.items() for name in names.split()}
 """Maps each lazily imported name to the module that defines it.
 
 A module that only declares effects and tasks therefore does not load the worker code, and the CLI starts

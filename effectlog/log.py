@@ -523,12 +523,7 @@ class EffectLog:
 
     @overload
     async def list_runs(
-        self,
-        *,
-        limit: int = 100,
-        before: str | None = None,
-        values: bool,
-        **filters: Unpack[RunFilters],
+        self, *, limit: int = 100, before: str | None = None, values: bool, **filters: Unpack[RunFilters]
     ) -> list[RunRecord] | list[RunSummary]: ...
 
     async def list_runs(
@@ -996,12 +991,7 @@ class SyncLog:
 
     @overload
     def list_runs(
-        self,
-        *,
-        limit: int = 100,
-        before: str | None = None,
-        values: bool,
-        **filters: Unpack[RunFilters],
+        self, *, limit: int = 100, before: str | None = None, values: bool, **filters: Unpack[RunFilters]
     ) -> list[RunRecord] | list[RunSummary]: ...
 
     def list_runs(

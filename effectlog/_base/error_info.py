@@ -187,6 +187,21 @@ _ENDED_WITH_ANOTHER = (type_name(RunFailed), type_name(RunCancelled))
 _MOST_LINKS = 40
 
 
+def wraps(error: ErrorInfo | None, cause: ErrorInfo | None) -> bool:
+    """Whether the error is the cause, is raised from it, or is a group with it."""
+    if error is None or cause is None:
+        return False
+    texts = f"{error.type}: {error.message}\n{error.traceback.rpartition(DURING_HANDLING)[2]}"
+    return f"{cause.type.rpartition('.')[2]}: {cause.message}".partition("\n")[0].rstrip(": ") in texts
+
+
+def without_old_advice(text: str) -> str:
+    """Remove the advice to use a new key, which builds up to 0.4 have stored in their errors."""
+    return re.sub(
+        r"; an effect has failed permanently, .*? effects|\. To send it anyway, start a new run", "", text
+    )
+
+
 def links_in(kind: str, message: str) -> list[re.Match[str]]:
     """Return the parts of an error's message that name the runs through which it has come up."""
     found: list[re.Match[str]] = []

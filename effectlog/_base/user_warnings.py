@@ -31,7 +31,7 @@ _KEYS = "_effect_keys"
 HIDDEN = "(hidden)"
 _QUOTED = r"""(?:'(?:\\.|[^'\n])*+'?|"(?:\\.|[^"\n])*+"?)"""
 _NAMED_KEYS = (
-    rf"(\b(?:[Ee]ffect|key|signal|fact|timer|doubt|tool call|under|sent as) ){_QUOTED}(?:, {_QUOTED})*",
+    rf"(\b(?:effects?|key|signal|fact|timer|doubt|tool call|under|sent as) ){_QUOTED}(?:, {_QUOTED})*",
     rf"(\bkey (?:has|must|callable) [^'\"\n]{{0,200}}(?::|, not) ){_QUOTED}",
     rf"(\w\(){_QUOTED}(?=\)(?:: \w| was called| would| in task| without)|, duration|, timeout)",
     rf"(\w\(){_QUOTED}(?=.{{0,999}}? without awaiting it)",
@@ -40,7 +40,7 @@ _NAMED_KEYS = (
     r"((?:is held:|;) effect )(?!\(hidden\))(?:.{1,512}?(?= is in doubt and| waits for an approval)|.{512,})",
     (
         r"(effectlog (?:resolve|send|approve|reject) (?:--.{0,999}? -- )?[\w-]+ )"
-        rf"""(?:\${_QUOTED}|"[^"]*"|(?:'[^']*'(?:"'")?)+|'?[^\s']+)"""
+        rf"""(?:\${_QUOTED}|"[^"]*"|'[^']*'(?:"'"'[^']*')*|'?[^\s']+)"""
     ),
 )
 """How messages name keys. An error travels as stored text, to runs and processes that don't know its keys."""

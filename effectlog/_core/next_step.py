@@ -13,16 +13,16 @@ from enum import StrEnum
 from msgspec import Struct
 from msgspec.structs import replace
 
-from effectlog._base.error_info import failed_runs, is_final, type_name
+from effectlog._base.error_info import failed_runs, is_final, type_name, wraps
 from effectlog._base.model import CALLER, OUTBOX, MarkKind, Policy, RunState
-from effectlog._base.printable import counted, listed, shell_word
+from effectlog._base.printable import counted, listed, sentences, shell_word
 from effectlog._base.stored_phrases import WITHOUT_OUTCOME
 from effectlog._core.effects.doubt_policy import stored_contract
 from effectlog._core.features.once.marks import joined_keys
 from effectlog.errors import DecodingError, EffectRejected
 from effectlog.store.rows import EffectRow, StoredRun
 from effectlog.store.rules.holds_and_waits import doubts_that_hold
-from effectlog.store.rules.undo import PREFIX, begun_mark, happened
+from effectlog.store.rules.undo import PREFIX, begun_mark, handles_failure, happened
 
 
 class Need(StrEnum):
@@ -36,6 +36,7 @@ class Need(StrEnum):
     RETRY = "Fix the cause, then retry"
     REFUSED = "Refused, with nothing applied"
     FINISH = "Half done"
+    PARENT = "Has failed its parent"
     UNDONE = "Undone"
     LOOK = "Look before you act"
 
@@ -47,13 +48,14 @@ class Step(Struct, frozen=True):
     words: str = ""
     verb: str = ""
     arguments: Sequence[str] = ()
+    remark: str = ""
 
     def command(self, store: str) -> str:
         """``store`` has the options that select the store, after a space."""
         return " ".join(["effectlog", self.verb, *map(shell_word, self.arguments)]) + store
 
     def line(self, store: str) -> str:
-        return f"{self.words}: '{self.command(store)}'" if self.verb else self.words
+        return sentences(f"{self.words}: '{self.command(store)}'", self.remark) if self.verb else self.words
 
 
 class Situation(Struct, frozen=True):
@@ -76,8 +78,9 @@ class Situation(Struct, frozen=True):
     undo: str | None = None
     """The id of its undo, until that has succeeded."""
     handled: str = ""
-    """Says what an ``on_dead=`` run has done."""
+    """Says what an ``on_dead=`` run has done for it, for an inner run or for its parent."""
     parent: StoredRun | None = None
+    """None for an undo or an ``on_dead=`` run, which is no part of its parent's work."""
 
     @property
     def is_inner(self) -> bool:
@@ -103,33 +106,33 @@ class Situation(Struct, frozen=True):
     @property
     def may_be_applied(self) -> bool:
         sent = any(one.unsettled or happened(one) or _followed_doubt(one) for one in self.effects)
-        return sent or self.made_runs or RunState.SUCCEEDED in self.awaited.values()
+        return sent or self.made_runs or bool(self.run.damage) or RunState.SUCCEEDED in self.awaited.values()
 
     @property
     def is_decline(self) -> bool:
         """Whether a caller has got a ``final=`` error, with nothing applied. That needs no operator."""
-        final = any(is_final(run.row.error) for run in (self.run, *self.inner))
-        return final and self.was_called and not self.may_be_applied
+        return any(map(_ended_final, (self.run, *self.inner))) and self.was_called and not self.may_be_applied
 
 
 def next_step(now: Situation) -> Step:  # noqa: PLR0911
     """Return what the run needs from a person. ``Need.NOTHING`` if it has succeeded or goes on by itself."""
     row = now.run.row
-    if not (row.state.settled or now.stalled):
+    if now.held_inner or not (row.state.settled or now.stalled):
         return look_first(now.held_inner) if now.held_inner else Step()
     if unsure := _to_check(now):
-        words = f"Check at the destination whether {named(unsure)} was applied, then record the outcome"
+        words = f"Check at the destination whether it has applied {named(unsure)}, then record the outcome"
         return Step(Need.CHECK, words, "show", [unsure[0].run_id])
     if now.asked:
         return Step(Need.ANSWER, "Read the question, then approve or reject it", "show", [row.id])
+    refusal = _after_refusal(now) if row.state is RunState.FAILED else None
+    if refusal is not None and refusal.need is Need.REFUSED and not row.needs_call:
+        return _with_caution(now, refusal)  # An undo has nothing to reverse.
     if now.undo is not None:
         return Step(Need.LOOK, "Its undo has begun, so it can't be retried. See the undo", "show", [now.undo])
     if begun_mark(now.run.marks):
-        return Step(
-            Need.UNDONE, "It is undone, so it can't be retried. See what stays done", "show", [row.id]
-        )
+        return Step(Need.UNDONE, "It is undone, and can't be retried. See what stays done", "show", [row.id])
     if row.state is RunState.FAILED:
-        return _with_caution(now, _after_refusal(now) or _retry(now))
+        return _with_caution(now, refusal or _retry(now))
     return _resume(now) if now.stalled else Step()
 
 
@@ -139,16 +142,16 @@ def look_first(run_id: str) -> Step:
 
 
 def why_it_is_held(now: Situation) -> str:
-    expired = "its question was just answered, or has expired"
+    expired = "its question has expired, or was just answered"
     causes = [
-        f"{named([one])} " + (f"raised {one.error.type}" if one.error else "was interrupted")
+        f"{named([one])} {f'raised {one.error.type}' if one.error else 'was interrupted'} and is in doubt"
         for one in _to_check(now)
     ]
-    return listed([*causes, *(f"effect {key!r} needs an approval" for key in now.asked)], 3) or expired
+    return listed([*causes, *(f"effect {key!r} waits for an approval" for key in now.asked)], 3) or expired
 
 
 def named(effects: Sequence[EffectRow]) -> str:
-    return f"effect {listed([repr(effect.key) for effect in effects], 3)}"
+    return f"effect{'s' * (len(effects) > 1)} {listed([repr(effect.key) for effect in effects], 3)}"
 
 
 def resent_by_retry(in_doubt: int) -> str:
@@ -167,10 +170,11 @@ def _to_check(now: Situation) -> list[EffectRow]:
 
 
 def _settles_safely(effect: EffectRow) -> bool:
-    """Whether that is so at any later time too. Once a destination forgets a key, a resend is held."""
+    """That holds at any later time too, because a resend is held once the destination forgets the key."""
     with suppress(DecodingError):
         if effect.policy is Policy.RESEND and (contract := stored_contract(effect)) is not None:
-            return contract.deduplicates
+            # A refusal that has left the doubt open would do so again.
+            return contract.deduplicates and effect.open_requests == effect.requests
     return effect.policy is Policy.LOOK_UP
 
 
@@ -178,18 +182,27 @@ def _followed_doubt(effect: EffectRow) -> bool:
     return effect.final and WITHOUT_OUTCOME in (effect.evidence or "")
 
 
+def _ended_final(run: StoredRun) -> bool:
+    """Whether the run's error is a ``final=`` one, is raised from one, or is a group with one."""
+    error = run.row.error
+    return is_final(error) or any(one.final and wraps(error, one.error) for one in run.effects)
+
+
 def _after_refusal(now: Situation) -> Step | None:
     """Return the step if a retry would only replay a final error or a rejection."""
-    row, error = now.run.row, (now.run, *now.inner)[-1].row.error
-    rejected = error is not None and error.type == type_name(EffectRejected)
-    if failed_runs(error) or not (rejected or is_final(error)):
+    last = (now.run, *now.inner)[-1]
+    rejected = last.row.error is not None and last.row.error.type == type_name(EffectRejected)
+    only_refused = bool(now.effects) and all(one.final for one in now.effects) and not now.may_be_applied
+    if failed_runs(last.row.error) or not (rejected or only_refused or _ended_final(last)):
         return None
     if unsure := list(filter(_followed_doubt, now.effects)):
         words = f"An earlier request of {named(unsure)} got no answer, and may have been applied"
         return Step(Need.FINISH, f"{words}. Check at the destination, then finish the rest by hand")
-    again = row.needs_call and not rejected
+    again = not rejected and all(run.row.needs_call for run in (now.run, *now.inner))
     if not now.may_be_applied:
-        how = "call the task again with the same key" if again else "use a new key"
+        how = "call the task again with the same key" if again else "use a new key: task.once(KEY, ...)"
+        if any(not run.row.needs_call for run in now.inner):
+            how = "use a new key for this task, and for the one that it calls"
         return Step(Need.REFUSED, f"Nothing was applied. To try other values, {how}")
     return _finish(now, again=again)
 
@@ -199,14 +212,14 @@ def _finish(now: Situation, *, again: bool) -> Step | None:
     if any(begun_mark(run.marks) for run in now.inner):
         return None
     done = list(filter(happened, now.effects))
-    stays = f"What {named(done)} did" if done else "What its other runs did"
+    applied = f"It has applied {named(done)}" if done else "Its other runs may have applied effects"
     instead = "Call the task again with a corrected value" if again else "Finish the rest by hand"
     words = (
-        f"{stays} stays done, so don't start over. {instead}. Or, if the task can skip the refused effect, "
-        "catch this error in the task"
+        f"{applied}, so don't start over. {instead}. Or, if the later steps may run without the refused "
+        "effect (a receipt, say, but never a payment), catch this error in the task"
     )
-    if now.run.row.needs_call:
-        return Step(Need.FINISH, f"{words} before that call" if again else f"{words}, and call it again")
+    if again:
+        return Step(Need.FINISH, f"{words} before that call")
     return Step(Need.FINISH, f"{words}, and retry the run", "retry", _in_order(now))
 
 
@@ -215,13 +228,13 @@ def _retry(now: Situation) -> Step:
     if fixed := [*undone, *(run_id for run_id in failed_runs(row.error) if run_id in now.awaited)]:
         words = f"A retry would get the same failure from run {fixed[0]}, so finish the rest by hand"
         return Step(Need.FINISH, f"{words}. See that run", "show", fixed[:1])
-    final = [effect for effect in now.effects if effect.final and not row.needs_call]
-    skips = "which skips completed effects" + (f", and gets the same error from {named(final)}" * bool(final))
-    if row.needs_call or (now.restarts and now.was_called):
+    skips = "which skips completed effects"
+    # A call would get an inner run's old error again.
+    if (row.needs_call or (now.restarts and now.was_called)) and all(run.row.needs_call for run in now.inner):
         words = f"Once the cause is gone, call the task again with the same key, {skips}"
         return Step(Need.CALL, f"{_safe_doubts(now)}{words}")
     which = "the runs in this order" if now.inner else "the run"
-    words = f"{_safe_doubts(now)}Fix the cause, then retry {which}, {skips}"
+    words = f"{_safe_doubts(now)}Once the cause is gone, retry {which}, {skips}"
     return Step(Need.RETRY, words, "retry", _in_order(now))
 
 
@@ -232,34 +245,40 @@ def _in_order(now: Situation) -> list[str]:
 
 def _safe_doubts(now: Situation) -> str:
     doubts = [effect for effect in now.effects if effect.unsettled]
-    return f"The next attempt safely settles {named(doubts)}, which is in doubt. " if doubts else ""
+    return (
+        f"There is doubt about {named(doubts)}, but the policy guards against a duplicate. " if doubts else ""
+    )
 
 
 def _with_caution(now: Situation, step: Step) -> Step:
     """Put a condition first if another run has reacted to the failure, which a retry wouldn't notice."""
-    parent, run_id = now.parent, now.run.row.id
-    if parent is not None and run_id in failed_runs(parent.row.error):
-        return Step(Need.LOOK, "Its parent has failed with it. See that run", "show", [parent.row.id])
-    if parent is not None and (now.is_inner or run_id in Situation(parent).awaited):
-        caution = f"Run {parent.row.id} has got this error. If that has done the work in another way"
-    elif now.handled and step.need is not Need.REFUSED:
-        caution = f"{now.handled}. If that reverses a step, as a refund does"
-    else:
+    run_id, parent, facts = now.run.row.id, now.parent, [now.handled] * (step.need is not Need.REFUSED)
+    if parent is not None:
+        gave_up = begun_mark(parent.marks) or parent.row.state is RunState.CANCELLED
+        passed_on = run_id in failed_runs(parent.row.error)
+        if gave_up or (not passed_on and (now.is_inner or run_id in Situation(parent).awaited)):
+            facts.append(f"Look first at its parent {parent.row.id}, which has gone on without it")
+        elif passed_on and not any(facts):
+            return Step(Need.PARENT, "Its parent has failed with it. See that run", "show", [parent.row.id])
+    if not any(facts):
         return step
-    otherwise = step.words[0].lower() + step.words[1:]
-    return replace(step, need=Need.LOOK, words=f"{caution}, leave this run as it is. Otherwise {otherwise}")
+    caution = "If the work was reversed, or done in another way, leave this run as it is"
+    words = sentences(*facts, caution, f"Otherwise {step.words[0].lower()}{step.words[1:]}")
+    return replace(step, need=Need.LOOK, words=words)
 
 
 def _resume(now: Situation) -> Step:
-    row, call = now.run.row, "Call the task again with the same key"
+    row, doubts = now.run.row, _safe_doubts(now)
     if row.needs_call:
-        return Step(Need.CALL, f"{_safe_doubts(now)}{call}, because no worker has its ignored arguments")
+        return Step(
+            Need.CALL, f"{doubts}Call the task again with the same key, because only a call resumes it"
+        )
     if row.task == OUTBOX:
-        return Step(Need.WORKER, f"{_safe_doubts(now)}Start 'manage.py effectlog_worker'")
-    has_call = now.was_called and now.run.idempotency_key and not row.task.startswith(PREFIX)
-    start = f"{call}, or start" if has_call else "Start"
-    words = (
-        f"{_safe_doubts(now)}If you have renamed the task, first declare "
-        f"aliases={[row.task.removeprefix(PREFIX)]}. {start} a worker that imports it"
+        return Step(Need.WORKER, f"{doubts}Start 'manage.py effectlog_worker'")
+    has_call = (
+        now.was_called and now.run.idempotency_key and not (row.state.settled or handles_failure(now.run))
     )
-    return Step(Need.WORKER, words, "worker", ["MODULE", *(("--queue", now.queue) if now.queue else ())])
+    start = "Call the task again with the same key and arguments, or start" if has_call else "Start"
+    first = f"In any case, a renamed task first needs aliases={[row.task.removeprefix(PREFIX)]}"
+    arguments = ["MODULE", *(("--queue", now.queue) if now.queue else ())]
+    return Step(Need.WORKER, f"{doubts}{start} a worker that imports the task", "worker", arguments, first)

@@ -63,14 +63,15 @@ def approve(cli: Invocation, **given: Any) -> None:
 def _answer(cli: Invocation, verb: str, run: RunName, effect_key: str, **given: Any) -> None:
     """Record the approval or rejection, and print the run's new state."""
 
-    async def decide(log: EffectLog) -> tuple[str, RunState, str]:
+    async def decide(log: EffectLog) -> tuple[str, RunState]:
         whole = await run.id(log.run_service)
-        return whole, await getattr(log, verb)(whole, effect_key, **given), await cli.what_next(log, whole)
+        return whole, await getattr(log, verb)(whole, effect_key, **given)
 
-    whole, state, then = cli.write(decide)
+    whole, state = cli.write(decide)
     done = {"approve": "approved", "reject": "rejected"}[verb]
     data = {"run": whole, "effect": effect_key, "answer": done, "state": state}
-    cli.report(data, f"{one_line(effect_key)}: {done}; run {whole} is {state}{then}")
+    cli.report(data, f"{one_line(effect_key)}: {done}; run {whole} is {state}")
+    cli.advise(whole)
 
 
 @command

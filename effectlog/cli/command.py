@@ -107,10 +107,10 @@ class Invocation:
         """Print the data with ``--json``, and the text otherwise."""
         echo(dumps(data) if self.as_json else text)
 
-    async def what_next(self, log: EffectLog, run_id: str) -> str:
-        """Return the run's next step as a further line of output, or "" if it needs nothing."""
-        line = one_line((await step_of(log.run_service, run_id)).line(self.pasteable_store()))
-        return line and f"\n{line}"
+    def advise(self, run_id: str) -> None:
+        """Print the next step of a run that the command has changed, if it needs one."""
+        if not self.as_json and (step := self.read(lambda log: step_of(log.run_service, run_id))).need:
+            echo(one_line(step.line(self.pasteable_store())), err=True)
 
     def show(self, look: Callable[[EffectLog], Awaitable[View]], *, watch: bool = False) -> None:
         """Print the view that ``look`` returns. With ``watch``, repeat until the view is final or Ctrl-C."""

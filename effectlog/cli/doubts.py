@@ -11,14 +11,7 @@ import click
 from msgspec import Struct
 
 from effectlog._base.model import DoubtChoice, DoubtRecord, Policy, RunState
-from effectlog._base.printable import (
-    counted,
-    effect_command,
-    moment,
-    one_line,
-    printable,
-    shell_word,
-)
+from effectlog._base.printable import counted, effect_command, moment, one_line, printable, shell_word
 from effectlog._base.validation import MOST
 from effectlog._core.next_step import Need, Step
 from effectlog._core.runs.doubts import DoubtFilter, Kind, doubt_filter
@@ -29,13 +22,7 @@ from effectlog._tools.operator.formats import ago, span
 from effectlog._tools.operator.words import error_line
 from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.json_output import dumps
-from effectlog.cli.options import (
-    after_option,
-    limit_option,
-    module_option,
-    print_parsed_times,
-    time_option,
-)
+from effectlog.cli.options import after_option, limit_option, module_option, print_parsed_times, time_option
 from effectlog.cli.output import echo
 from effectlog.log import EffectLog
 
@@ -122,12 +109,8 @@ def ask(cli: Invocation, module: str, effect: str, destination: str | None, befo
         if not outcome.asked:
             return outcome, await nothing_found(log)
         workers = await log.run_service.engine.read(served_tasks(log.run_service))
-        return (
-            outcome,
-            ""
-            if workers
-            else f"no worker is alive: start one with 'effectlog worker {shell_word(module)}{cli.pasteable_store()}'",
-        )
+        start = f"effectlog worker {shell_word(module)}{cli.pasteable_store()}"
+        return outcome, "" if workers else f"no worker is alive: start one with '{start}'"
 
     outcome, more = cli.write(request_look_ups)
     if cli.as_json:

@@ -114,24 +114,24 @@ def send(cli: Invocation, run: RunName, key: str, value: str, by: str, evidence:
     """
     sent = json_value(value, "JSON")
 
-    async def deliver(log: EffectLog) -> tuple[str, RunState, Waiting | None, str]:
+    async def deliver(log: EffectLog) -> tuple[str, RunState, Waiting | None]:
         whole = await run.id(log.run_service)
         if run.key is not None and key in (whole, whole[-8:]):
             raise click.UsageError("--key names the run, not the signal; give either RUN or --key")
         await check_signal_key(log.run_service, whole, key)
         await warn_of_codec(log, whole)
         state = await log.send(whole, key, sent, by=by, evidence=evidence)
-        waiting = run_summary(await log.run_service.summary(whole)).waiting
-        return whole, state, waiting, await cli.what_next(log, whole)
+        return whole, state, run_summary(await log.run_service.summary(whole)).waiting
 
-    whole, state, waiting, then = cli.write(deliver)
+    whole, state, waiting = cli.write(deliver)
     if cli.as_json:
         echo(dumps({"run": whole, "signal": key, "state": state}))
     elif state is RunState.WAITING and waiting is not None:
         # Show the run's current wait, so that a mistyped key does not go unnoticed.
         echo(f"{one_line(key)}: stored, but not awaited yet; run {whole} waits for {awaited(waiting)}")
     else:
-        echo(f"{one_line(key)}: sent; run {whole} is {state}{then}")
+        echo(f"{one_line(key)}: sent; run {whole} is {state}")
+    cli.advise(whole)
 
 
 # --- A task's arguments -------------------------------------------------------------------------------------

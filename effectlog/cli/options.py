@@ -124,9 +124,7 @@ def checked_store(store: str) -> str:
 
 
 codec_option = click.option(
-    "--codec",
-    metavar="MODULE:NAME",
-    help="Your application's codec, to read and write stored values.",
+    "--codec", metavar="MODULE:NAME", help="Your application's codec, to read and write stored values."
 )
 json_option = click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 watch_option = click.option("--watch", is_flag=True, help="Refresh the output on every change, until Ctrl-C.")

@@ -95,23 +95,24 @@ def resolve(
     for module in modules:
         load(module)
 
-    async def decide(log: EffectLog, if_unlike: Callable[[str], object] = _refuse) -> tuple[RunRow, str]:
+    async def decide(log: EffectLog, if_unlike: Callable[[str], object] = _refuse) -> RunRow:
         service = log.run_service
         whole = await run.id(service)
         if modules and not not_applied and (effect := effect_of(await service.stored(whole), effect_key)):
             declared_effect(effect.name)  # Checking the result requires exactly one declaration.
         decided = decision(await like_earlier(service, whole, effect_key, answer), by, evidence, if_requests)
         await service.resolve(whole, effect_key, decided, look=compared(service, answer, if_unlike))
-        return (await service.summary(whole)).row, await cli.what_next(log, whole)
+        return (await service.summary(whole)).row
 
     try:
-        row, then = cli.write(decide)
+        row = cli.write(decide)
     except _UnlikeEarlierError as error:
         confirm(str(error), "Store it all the same?")
-        row, then = cli.write(lambda log: decide(log, if_unlike=lambda _: None))
+        row = cli.write(lambda log: decide(log, if_unlike=lambda _: None))
     whole, state = row.id, row.state
     text = f"{one_line(effect_key)}: {'not applied' if not_applied else 'applied'}; run {whole} is {state}"
-    cli.report({"run": whole, "effect": effect_key, "applied": not not_applied, "state": state}, text + then)
+    cli.report({"run": whole, "effect": effect_key, "applied": not not_applied, "state": state}, text)
+    cli.advise(whole)
 
 
 def _answer(

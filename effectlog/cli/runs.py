@@ -95,7 +95,6 @@ def runs(cli: Invocation, filters: RunFilters, limit: int, before: str | None, w
     if cli.as_json and not watch:
         cli.read(lambda log: _print_whole(log, filters, limit, before))
         return
-    store = cli.pasteable_store()
 
     async def look(log: EffectLog) -> View:
         service = log.run_service
@@ -109,7 +108,7 @@ def runs(cli: Invocation, filters: RunFilters, limit: int, before: str | None, w
         notes = await notes_about(service, found, short_id)
         rows = [_row(listed, notes) for listed in found]
         steps = await steps_of(service, notes.stopped(found))
-        remarks = [*map(one_line, by_need(steps, store, short_id))]
+        remarks = [*map(one_line, by_need(steps, cli.pasteable_store(), short_id))]
         remarks += [_next_page(limit, found[-1].row.id)] if len(found) == limit else []
         return View(table(_COLUMNS, rows) if rows else "no runs", (found, notes), remark="\n".join(remarks))
 
@@ -179,9 +178,8 @@ def retry(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters, force:
         since = cli.write(lambda log: _aftermath(log.run_service, run_ids, filters))
     if since is not None:
         confirm(since, "Retry all the same?")
-    _apply_to_runs(
-        cli, partial(_retry, force=force, cli=cli if run_ids else None), "retried", run_ids, filters
-    )
+    if done := _apply_to_runs(cli, partial(_retry, force=force), "retried", run_ids, filters):
+        cli.advise(done[-1])
 
 
 async def _aftermath(service: RunService, run_ids: tuple[str, ...], filters: RunFilters) -> str | None:
@@ -195,9 +193,9 @@ async def _aftermath(service: RunService, run_ids: tuple[str, ...], filters: Run
     return await aftermath_of(service, named)
 
 
-async def _retry(log: EffectLog, run_id: str, force: bool, cli: Invocation | None) -> str:
+async def _retry(log: EffectLog, run_id: str, force: bool) -> str:
     await log.run_service.retry(run_id, force=force)
-    return f"run {run_id} is pending again" + (await cli.what_next(log, run_id) if cli else "")
+    return f"run {run_id} is pending again"
 
 
 @command
@@ -280,10 +278,8 @@ async def _undo(log: EffectLog, run_id: str, by: str, named: bool = True) -> str
         confirm(since, "Undo all the same?")
     child, created = await begin_undo(log.run_service, run_id, by)
     if created and named and (step := await step_of(log.run_service, child)).need:
-        echo(
-            f"effectlog: the undo waits. {one_line(step.line(store_flag(log.run_service.engine.store.name)))}",
-            err=True,
-        )
+        store = store_flag(log.run_service.engine.store.name)
+        echo(f"effectlog: the undo waits. {one_line(step.line(store))}", err=True)
     return (
         f"run {run_id} is being undone by run {child}"
         if created
@@ -309,8 +305,8 @@ def _apply_to_runs(  # noqa: C901
     verb: str,
     run_ids: tuple[str, ...],
     filters: RunFilters,
-) -> None:
-    """Apply the action to the named or the matching runs. Print text after each run, or JSON at the end.
+) -> list[str]:
+    """Apply the action to the named or the matching runs, print what it did, and return their ids.
 
     A matching run whose state or live owner prevents the action is skipped. Refusals of named runs are
     raised at the end, as a single Failure.
@@ -348,7 +344,7 @@ def _apply_to_runs(  # noqa: C901
         )
         _, refused = await log.run_service.each(chosen, partial(act_and_count, log))
         if not done and not refused:
-            await _explain_key(log.run_service, chosen.idempotency_key, verb)
+            await _explain_key(log.run_service, chosen.idempotency_key)
             await _explain_no_runs(log.run_service, chosen)
         return refused
 
@@ -362,6 +358,7 @@ def _apply_to_runs(  # noqa: C901
         echo(f"{counted(len(done), 'run')} {verb}" + (f", {len(refused):,} skipped" if refused else ""))
     if run_ids and refused:
         raise Failure("; ".join(refused.values()))
+    return done
 
 
 async def _typed_filter(
@@ -390,14 +387,12 @@ def _states(found: Iterable[StoredSummary]) -> str:
     return "; ".join(f"run {one.row.id} of {one.row.task} is {one.row.state}" for one in found)
 
 
-async def _explain_key(log: RunService, key: str | None, verb: str) -> None:
+async def _explain_key(log: RunService, key: str | None) -> None:
     """Explain on standard error why ``--key`` selected no run to act on."""
     if key is not None:
         found = await log.find(run_filter("runs", {"idempotency_key": key}, limit=5))
         others = _states(found)
         why = others and f"the key exists, but its state or a filter rules it out (see --state): {others}"
-        if verb == "retried" and [one.row.state for one in found] == [RunState.SUCCEEDED]:
-            why += f". {log.how_to_repeat(found[0].row.id)}"
         echo(f"effectlog: {one_line(why or RunName('', key, None).missing())}", err=True)
 
 

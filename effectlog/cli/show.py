@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 import click
 from msgspec import Struct
 
+from effectlog._base.error_info import without_old_advice
 from effectlog._base.model import (
     AttemptRecord,
     DoubtRecord,
@@ -24,7 +25,6 @@ from effectlog._base.model import (
 )
 from effectlog._base.printable import effect_command, moment, one_line, printable, shell_word
 from effectlog._core.features.children.tree import below
-from effectlog._core.features.children.wait import ring_of
 from effectlog._core.next_step import Step
 from effectlog._core.runs.doubts import doubt_record
 from effectlog._core.runs.records import jsonable, run_summary
@@ -41,7 +41,7 @@ from effectlog._tools.operator.formats import (
     totals,
     why_replayed,
 )
-from effectlog._tools.operator.run_notes import notes_about, wait_of
+from effectlog._tools.operator.run_notes import notes_about, status_of, wait_of
 from effectlog._tools.operator.undo_progress import Progress, progress_of
 from effectlog._tools.operator.words import explained, value_text
 from effectlog.cli.approvals import question_lines
@@ -89,7 +89,7 @@ def show(
         open_ones = [rows[effect.key] for effect in record.effects if effect.in_doubt]
         doubts = [doubt_record(doubt, service) for doubt in open_ones]
         wait = await wait_of(service, record, short_id)
-        now = await _now(service, named, record)
+        now = await status_of(service, record, short_id)
         undo = await progress_of(service, stored)
         around = _RunContext(wait, now, trace_id_of(stored), await step_of(service, named), undo)
         open_to_answers = [row for row in stored.effects if row.unsettled or row.value_missing]
@@ -163,12 +163,12 @@ def _described(
         parts.append("\n".join(_traceback(record.error)))
     if record.dead_letter and not doubts:
         parts += [_supply(record, row, commands) for row in stored.effects if row.value_missing]
-    if around.undo is not None and around.undo.run_id is not None:
-        parts.append(
-            f"its undo is a run of its own:\n    effectlog show {around.undo.run_id}{commands.store}"
-        )
-    elif (step := around.step).need and (step.verb, *step.arguments) != ("show", record.id):
+    step, undo = around.step, around.undo and around.undo.run_id
+    if undo:
+        parts.append(f"its undo is a run of its own:\n    effectlog show {undo}{commands.store}")
+    if step.need and not (step.verb == "show" and step.arguments[0] in (record.id, undo)):
         parts.append(one_line(step.words) + (f":\n    {step.command(commands.store)}" if step.verb else ""))
+        parts += filter(None, [one_line(step.remark)])
     return "\n\n".join(parts)
 
 
@@ -209,26 +209,8 @@ def _arguments(record: RunRecord) -> dict[str, Any]:
     return found
 
 
-async def _now(log: RunService, run_id: str, record: RunRecord) -> str:
-    """Describe why the run is not executing, or else its worker and the effects that wait in that worker."""
-    if record.waiting is not None:
-        ring = await log.engine.read(ring_of(log.engine.store, run_id, record.waiting.run_ids))
-        return f"deadlocked: run {', '.join(map(short_id, ring))} waits for this one" if ring else ""
-    if record.state not in (RunState.PENDING, RunState.RUNNING):
-        return ""
-    summary = await log.summary(run_id)
-    notes = await notes_about(log, [summary], short_id)
-    if summary.row.state is RunState.PENDING:
-        return notes.why_not_begun(summary)
-    if run_id in notes.gone:
-        return notes.about(summary)
-    resting = [question.effect_key for question in record.questions if question.open]
-    resting += [effect.key for effect in record.effects if effect.in_doubt]
-    return notes.at_work(summary, resting)
-
-
 def _traceback(error: ErrorInfo) -> Iterator[str]:
-    lines = error.traceback.rstrip().splitlines()
+    lines = without_old_advice(error.traceback).rstrip().splitlines()
     if len(lines) > _TRACEBACK_LINES:
         yield f"… {len(lines) - _TRACEBACK_LINES} lines; all of them with --json"
     yield from (printable(line) for line in lines[-_TRACEBACK_LINES:])

@@ -71,14 +71,6 @@ def backup(cli: Invocation, file: str) -> None:
 
 _ENDED = tuple(state for state in RunState if state.ended)
 _COUNTED = 10_000
-_KEEPS_KEYS = (
-    "effectlog: the run keys would be kept for ever. While you develop, add --keep-keys 0s, so that the next "
-    "call sends every effect again"
-)
-_KEPT_KEYS = (
-    "effectlog: the run keys are kept for ever. To execute the task again while you develop, use an empty "
-    "store, and erase with --keep-keys 0s next time"
-)
 _FREES_KEYS = (
     "effectlog: warning: without --keep-keys, a late repeat of a purged run is executed again, and pays "
     "again. Keep the keys for longer than a repeat can take, such as --keep-keys 400d"
@@ -194,7 +186,7 @@ def erase(  # noqa: C901
     lines += [f"{counted(len(done.erased), 'run')} {verb}"]
     cli.report(asdict(done) | {"preview": not yes}, "\n".join(map(one_line, lines)))
     if keep_keys is None and not correlation and any(plan.runs[one].idempotency_key for one in done.erased):
-        echo(_KEPT_KEYS if yes else _KEEPS_KEYS, err=True)
+        echo("effectlog: erasing keeps the run keys, so a later call with one raises RunPurged", err=True)
     if correlation and not plan.runs and not done.left:
         echo(f"effectlog: no run has the correlation id {shown(correlation)}", err=True)
     problems = (

@@ -360,10 +360,7 @@ SLACK: Final = Destination(
 """Slack's ``chat.postMessage`` documents no idempotency key. ``chat.update`` is safe to repeat."""
 
 SMTP: Final = Destination(
-    "smtp",
-    on_repeat="ignores",
-    source="https://www.rfc-editor.org/rfc/rfc1047",
-    checked_on=_MESSAGING_READ,
+    "smtp", on_repeat="ignores", source="https://www.rfc-editor.org/rfc/rfc1047", checked_on=_MESSAGING_READ
 )
 """Plain SMTP. If the server's response to the final dot is lost, the outcome is unknown.
 

@@ -36,7 +36,7 @@ from effectlog.ui.overview import MOST, Cause, cause_of, count
 from effectlog.ui.render import page, redirect
 
 _PAGE = 50
-_RETRIED = (Need.RETRY, Need.CHECK, Need.LOOK)
+_RETRIED = (Need.RETRY, Need.CHECK, Need.LOOK, Need.PARENT)
 
 
 async def runs(request: Request) -> Response:
@@ -207,14 +207,14 @@ async def _act_on_chunk(
         if action is Action.CANCEL:
             await log.cancel(run_id)
             return
-        since = None if form.get("sure") else await aftermath_of(log, [run_id])
-        if since is not None:
-            raise ActionRefused(since, run_id=run_id, reason=since)
+        if (step := steps.get(run_id)) and step.need is Need.LOOK:
+            raise ActionRefused(step.words, run_id=run_id, reason=step.words)
         await log.retry(run_id)
 
     counted_at = number(form, "counted_at")
     earlier = {name: int(number(form, name, 0)) for name in ("done", "left_out")}
     ids = [run.row.id for run in found.runs if _was_there(run, counted_at)]
+    steps = await steps_of(log, [] if action is Action.CANCEL or form.get("sure") else ids)
     done, refused = await side_by_side(ids, act)
     first, because = next(iter(refused.items()), (form.get("one", ""), ""))
     return {

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from effectlog._base.error_info import wraps
 from effectlog._base.model import EffectState, RunState
-from effectlog._base.stored_phrases import DURING_HANDLING
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.features.once.marks import joined_runs
 from effectlog._core.runs.run import Run, as_own_error, is_caused_by, results_of
@@ -76,10 +76,4 @@ def _failed_on_not_applied(run: StoredRun) -> bool:
         final = one.final and (one.attempt == run.row.attempt or not run.row.needs_call)
         if one.state is not EffectState.FAILED or final or one.late_attempt is not None or decided_later:
             return False
-    causes = error.traceback.rpartition(DURING_HANDLING)[2]
-    texts = f"{error.type}: {error.message}\n{causes}"
-    return any(
-        f"{one.error.type.rpartition('.')[2]}: {one.error.message}".partition("\n")[0].rstrip(": ") in texts
-        for one in run.effects
-        if one.error is not None and one.attempt == run.row.attempt
-    )
+    return any(wraps(error, one.error) for one in run.effects if one.attempt == run.row.attempt)

@@ -132,12 +132,12 @@ async def test_a_key_of_one_tenant_never_gives_its_result_to_another(log: Effect
         assert [await log.run(keyed), await log.run(keyed), await log.run(earlier)] == ["ann", "ann", "unset"]
         for _ in range(2):
             await log.emit("carried.happened", 1, idempotency_key="k")
-    with pytest.raises(IdempotencyConflict, match="another carried tenant"):
+    with pytest.raises(IdempotencyConflict, match="value for carried tenant"):
         await log.run(keyed)
     with of("bob"):
         with pytest.raises(IdempotencyConflict, match="compare=False"):
             await log.run(keyed)
-        with pytest.raises(IdempotencyConflict, match="another carried tenant"):
+        with pytest.raises(IdempotencyConflict, match="value for carried tenant"):
             await log.emit("carried.happened", 1, idempotency_key="k")
         carry(tenant, compare=False)
         assert await log.run(keyed) == "ann"

@@ -41,7 +41,7 @@ class DownError(Exception):
 
 
 class Bank(ThreadingHTTPServer):
-    """``trouble`` lists what becomes of the next requests of each kind. The last entry stays until ``mend``."""
+    """``trouble`` lists what becomes of the next requests of each kind. The last stays until ``mend``."""
 
     def __init__(self, trouble: dict[str, list[str]], *, deduplicates: bool) -> None:
         super().__init__(("127.0.0.1", 0), Door)
@@ -113,6 +113,8 @@ class Shop:
     approval: str = ""
     on_failure: str = ""
     """Either "undo", or "refund" by ``on_dead=``."""
+    translates: bool = False
+    """Whether the task raises an error of its own from a refusal."""
     has_bug: bool = False
     skips_receipt: bool = False
     dies: bool = False
@@ -199,8 +201,13 @@ class Shop:
         def around(what: str):
             if what == "receipt" and self.has_bug:
                 raise KeyError("email")
-            with suppress(*[RefusedError] * (what == "receipt" and self.skips_receipt)):
-                yield
+            try:
+                with suppress(*[RefusedError] * (what == "receipt" and self.skips_receipt)):
+                    yield
+            except RefusedError as error:
+                if self.translates:
+                    raise ValueError("not paid") from error
+                raise
 
         def order(order: str, cents: int, card: str) -> str:
             for what, step in steps.items():

@@ -127,4 +127,4 @@ async def test_one_command_mends_a_failed_child_with_those_that_waited_for_it(th
         assert await healing.result(20) == "done"
         shown = there.inside("show", acted.id).out
         assert "effectlog retry" not in shown.splitlines()[-1]
-        assert "make a new run, with another key, for what is left to do" in shown
+        assert "so finish the rest by hand" in shown

@@ -38,7 +38,7 @@ async def test_a_dead_letter_counts_until_it_is_retried_or_purged(there):
     found = there.inside("doctor")
     assert found.code == 1
     assert "2 dead letters: shop_app.fails (2)" in found.out
-    assert "completed effects are not sent again.\n" in found.out
+    assert "which skips completed effects" in found.out
     assert "nothing needs a person" not in found.out
     assert there.inside("doctor", "--json").json["dead_letters"] == {"shop_app.fails": 2}
     assert there.inside("doctor", "--since", "0s").code == 0
@@ -58,12 +58,9 @@ async def test_doctor_warns_that_a_retry_may_resend_an_effect_in_doubt(there):
             with pytest.raises(RunFailed):
                 await run.result(timeout=20)
     found = there.inside("doctor")
-    assert (
-        "not sent again, but 1 effect is in doubt and may be resent: see 'effectlog doubts' first"
-        in found.out
-    )
-    assert "'effectlog doubts' first" in found.err, "a timer may keep standard error alone"
-    once = "effect is in doubt and may be"
+    once = "Check at the destination whether it has applied effect 'mail:A-1'"
+    assert once in found.out
+    assert once in found.err, "a timer may keep standard error alone"
     terminal = subprocess.run(
         [sys.executable, "-m", "effectlog", "doctor", "--store", there.store],
         stdout=subprocess.PIPE,

@@ -93,7 +93,7 @@ async def test_nobody_is_told_to_retry_what_every_attempt_sees_again(terminal, c
             with pytest.raises(RunFailed):
                 await run.result(20)
     assert "effectlog retry" not in shown
-    assert "every attempt sees that again;\nmake a new run, with another key" in shown
+    assert "Nothing was applied. To try other values" in shown
 
 
 async def test_show_says_why_a_retry_leaves_an_effect_unsent(terminal, providers):

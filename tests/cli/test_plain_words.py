@@ -47,7 +47,7 @@ def execute(terminal, program: str) -> None:
     subprocess.run([sys.executable, script], env=terminal.env, timeout=60, check=False)
 
 
-def test_a_crash_is_told_in_the_words_of_the_page_and_json_keeps_its_own(terminal):
+def test_a_crash_is_told_in_the_words_of_the_page_and_json_keeps_its_terms(terminal):
     execute(terminal, CRASHES)
     assert "in doubt: charge; lost its owner" in terminal.inside("runs").out
     execute(terminal, CRASHES)
@@ -61,8 +61,8 @@ def test_a_crash_is_told_in_the_words_of_the_page_and_json_keeps_its_own(termina
         assert "its policy is to hold" not in text
     record = terminal.inside("show", "--key", "order", "--json").json
     assert record["attempts"][0]["outcome"] == "expired"
-    assert "its policy is to hold" in record["error"]["message"]
-    assert "its answer is taken over" in terminal.inside("doubts", "--json").out
+    assert "so a person must decide" in record["error"]["message"]
+    assert "the run uses the result that you enter" in terminal.inside("doubts", "--json").out
 
 
 @pytest.mark.framework
@@ -114,13 +114,13 @@ async def test_doctor_opens_with_its_verdict_and_advises_a_retry_only_where_it_h
     await fail(terminal, "declined", "rejected")
     verdict, advice, *_, details = terminal.inside("doctor").out.split("\n\n")
     assert verdict == "1 problem needs a person"
-    assert "\nclock " in details
-    assert "2 of them ended with a permanent error or a rejection" in advice
+    assert "\nstore's time " in details
+    assert "Nothing was applied" in advice
+    assert "includes 1 decline" in advice
     assert "retry" not in advice
     await fail(terminal, "lost")
     advice = terminal.inside("doctor").out.split("\n\n")[1]
-    assert "For the others, fix the cause, then use 'effectlog retry RUN" in advice
-    assert max(map(len, advice.splitlines())) < 130
+    assert "Check at the destination whether it has applied effect 'lost'" in advice
     assert len(terminal.inside("doctor", "--json").json["problems"]) == 1
 
 

@@ -33,7 +33,7 @@ def test_everything_known_is_shown(terminal, held):
     for expected in (
         "requests       1 request, and no outcome is known",
         f"first request  {datetime.now(UTC):%Y-%m-%d}",
-        "contract       stripe/v1: a repeat gets the first answer again",
+        "destination    stripe/v1: a repeated request gets the first answer again",
         "last error     ConnectionError: no answer about A 1; rm",
         "until ",
     ):

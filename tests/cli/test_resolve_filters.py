@@ -122,7 +122,7 @@ def test_the_plan_counts_the_doubts_and_only_its_id_sends_each_once_more(each_st
         "  1 of filters.keyed at bank/v2 in filters.settle: ConnectionError: response 503",
         "  1 of filters.pay at bank/v1 in filters.called (each waits for the next call with its key): "
         + lost,
-        "Careful: 4 will happen twice if they did arrive: a repeat is carried out again",
+        "Careful: 4 will happen twice if they did arrive: the destination carries out every request, even a repeat",
     ]
     assert in_doubt(terminal) == 6
     done = resolve(terminal, *BANK, "--evidence", "ticket 7", "--apply", last.split()[-1])

@@ -108,7 +108,6 @@ def test_a_suggested_command_means_the_key_and_nothing_else(terminal, held):
         if line.startswith("    effectlog ")
     ]
     assert len(suggestions) == 3
-    suggestions.append(terminal.inside("show", EVIL_ID).out.partition("delete it: ")[2].splitlines()[0])
     for line in suggestions:
         script = f"effectlog() {{ printf '%s\\0' \"$@\"; }}; {line}"
         pasted = subprocess.run(

@@ -68,9 +68,9 @@ async def test_show_follows_an_undo_from_its_request_to_its_end(terminal) -> Non
         begun = terminal.inside("undo", run_id[-8:], "--by", "ann")
         (child,) = await log.list_runs(parent_id=run_id)
         assert begun.out == f"run {run_id} is being undone by run {child.id}\n"
-        assert "the undo waits for a worker" in begun.err
+        assert "Start a worker that imports the task" in begun.err
         assert "being undone; LookupError" in terminal.inside("runs").out
-        assert "Undo has begun for 1 run" in " ".join(terminal.inside("doctor").out.split())
+        assert "Its undo has begun" in " ".join(terminal.inside("doctor").out.split())
         assert "already has its undo" in terminal.inside("undo", run_id, "--by", "bob").out
         shown = terminal.inside("show", run_id).out
         assert "undo        being undone\n" in shown
@@ -87,7 +87,7 @@ async def test_show_follows_an_undo_from_its_request_to_its_end(terminal) -> Non
 
         retried = terminal.inside("retry", run_id)
         assert retried.code == 1
-        assert retried.err.endswith("enqueue it anew, under another key\n")
+        assert retried.err.endswith("its recorded results no longer hold\n")
         assert "on_dead" not in retried.err
         async with httpx.AsyncClient(transport=httpx.ASGITransport(asgi(log, lambda *_: "ann"))) as desk:
             page = (await desk.get(f"http://localhost/runs/{run_id}")).text

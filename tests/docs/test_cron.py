@@ -115,7 +115,7 @@ def test_a_run_killed_yesterday_is_reported_today_and_ends_with_its_own_customer
     assert status == 1
     assert "WARNING" in mail
     assert re.search(
-        rf"^{machine.yesterday}: run \S+ is held.*effectlog resolve \S+ mail:bob", mail, re.MULTILINE
+        rf"^{machine.yesterday}: effect 'mail:bob' .* is held.*effectlog show", mail, re.MULTILINE
     )
     assert machine.mails(machine.yesterday) == ["ann", "bob"]
     assert machine.mails(machine.today) == ["ann", "dee"]

@@ -1,7 +1,6 @@
 """What the page "Develop and debug" says of pdb, pytest's debugger and notebooks holds with those tools."""
 
 import re
-import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -67,17 +66,13 @@ def test_a_break_that_pdb_misses_is_warned_of_at_the_task(python):
     assert python("-m", "pdb", "shop.py", "A-2", "2", typed="continue\n").stderr == ""
 
 
-def test_retry_and_erase_name_the_way_to_run_a_task_again(python, tmp_path):
+def test_no_command_advises_freeing_the_key_of_a_paid_order(python, tmp_path):
     terminal, key = Terminal(tmp_path, str(tmp_path / "dev.db")), ("--key", "order:A-1")
     python(*PAY)
-    assert "add --keep-keys 0s" in terminal("erase", *key).err
-    refused = terminal("retry", *key)
-    (advice,) = re.findall(r"'effectlog (erase .*)'", refused.err)
-    assert advice in terminal("retry", advice.split()[1]).err
-    assert terminal(*shlex.split(advice), "--yes").err == ""
-    assert "charging" in python(*PAY).stdout
-    assert "--keep-keys 0s next time" in terminal("erase", *key, "--yes").err
-    assert re.search("RunPurged: .*--keep-keys 0s", python(*PAY).stderr)
+    assert "erase" not in terminal("retry", *key).err
+    assert "a later call with one raises RunPurged" in terminal("erase", *key).err
+    assert "keep-keys" not in terminal("erase", *key, "--yes").err
+    assert re.search("RunPurged: .*use an empty store", python(*PAY).stderr)
 
 
 def test_the_cells_charge_once_until_the_log_is_reopened(tmp_path, monkeypatch):

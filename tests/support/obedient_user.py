@@ -10,10 +10,11 @@ import html
 import re
 import shlex
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import httpx
-from advised_shop import Bank, Shop, place
+from advised_shop import SECRET, Bank, Shop, place
 
 from effectlog import EffectLog, EffectLogError
 from effectlog.ui import asgi
@@ -47,6 +48,8 @@ class User:
     card: str = "visa"
     order: str = "A-1"
     cents: int = 1999
+    key: str = ""
+    """Replaces the task's own key."""
     approves: bool = True
     did: list[str] = field(default_factory=list)
     tasks: list = field(default_factory=list)
@@ -65,9 +68,9 @@ class User:
 
     def call(self) -> str:
         """Place the order. Return the error as a traceback ends with it, or "" after a success."""
-        self.error = ""
+        self.error, task = "", self.deploy()
         try:
-            place(self.deploy(), self.order, self.cents, self.card)
+            place(partial(task.once, self.key) if self.key else task, self.order, self.cents, self.card)
         except EffectLogError as error:
             self.error = "\n".join(
                 [str(error), *(n for n in getattr(error, "__notes__", ()) if n[0] != "\n")]
@@ -160,7 +163,7 @@ class User:
         words = text_of(banner)
         if (then := self._in_the_application(words)) is not None:
             return then
-        if "a worker that imports it" in words:
+        if "a worker that imports the task" in words:
             self.did.append("worker")
             self.work()
             return ""
@@ -207,7 +210,8 @@ class User:
         if says("other values"):
             self.card = "visa"
         if says("new key", "another key", "new run"):
-            self.order += "-again"
+            self.key = f"{SECRET}:another"
+            self.order += "-again" * says("and for the one that it calls")
             self.did.append("new key")
             return self.call()
         if says("call the task again", "call it again"):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import logging
+import re
 import subprocess
 import sys
 import uuid
@@ -18,7 +19,7 @@ import pytest
 from advised_shop import SECRET, Shop, open_bank
 from support.obedient_user import BareShell, User
 
-from effectlog import EffectLog, telemetry
+from effectlog import EffectLog, EffectLogWarning, telemetry
 
 pytestmark = [pytest.mark.framework, pytest.mark.slow]
 
@@ -55,6 +56,8 @@ TABLE = {
     "declined with ignore": declined(IGNORE, "call", PAID_AT_SECOND),
     "async sender declined with ignore": declined(SENDER | ASYNC | IGNORE, "call", "charge=2/1"),
     "inner task declined": declined({"inner": "charge"}, "new key", PAID_AT_SECOND),
+    "decline translated": declined({"translates": True} | CALLER, "new key", PAID_AT_SECOND),
+    "declined under undo": declined({"on_failure": "undo"}, "new key", PAID_AT_SECOND),
     "declined in a worker": declined({}, "new key", PAID_AT_SECOND, begin="worker", is_incident=True),
     "declined after a reservation": declined(
         {"steps": "reserve charge receipt"}, "by hand", "reserve=1/1 charge=1/0", is_incident=True
@@ -78,6 +81,12 @@ TABLE = {
     "outage in a worker": Row(ASYNC, RECEIPT_DOWN, "retry, worker", "charge=1/1 receipt=4/1", "worker"),
     "inner task in an outage": Row(
         {"inner": "receipt"}, RECEIPT_DOWN, "retry, call|retry, retry, call", "charge=1/1 receipt=4/1"
+    ),
+    "plain inner task of a caller's task in an outage": Row(
+        CALLER | {"inner": "receipt"},
+        RECEIPT_DOWN,
+        "retry, call|retry, retry, call",
+        "charge=1/1 receipt=4/1",
     ),
     "inner task replaced by a fallback": Row(
         {"inner": "charge", "falls_back": True},
@@ -133,6 +142,13 @@ TABLE = {
     ),
     "refunded by on_dead": Row(
         {"on_failure": "refund"}, RECEIPT_DOWN, "leave", "charge=1/1 receipt=3/0 refund=1/1", "worker"
+    ),
+    "inner task of a refunded order": Row(
+        {"on_failure": "refund", "inner": "receipt"},
+        RECEIPT_DOWN,
+        "leave",
+        "charge=1/1 receipt=3/0 refund=1/1",
+        "worker",
     ),
     # Approvals
     "approved": Row({"approval": "charge"}, {}, "approve, call", PAID),
@@ -201,7 +217,7 @@ def store(request: pytest.FixtureRequest, tmp_path) -> str:
 
 
 def cases():
-    """Each row meets each place on SQLite, and both settings on each store. The gate takes one for each store."""
+    """Each row meets each place on SQLite, and both settings on each store. The gate takes one a store."""
     for number, name in enumerate(TABLE):
         for store, turns in (("sqlite", range(len(PLACES))), ("postgres", (3, 4))):
             for turn in turns:
@@ -249,3 +265,48 @@ def test_obeying_does_no_harm_and_leads_to_the_end(row, where, shows_keys, store
             assert {run.state for run in log.sync.list_runs()} == {"succeeded"}
     if not shows_keys:
         assert SECRET not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("trouble", "sent"),
+    [("lost ok", {"charge": 1}), ("down down down ok", {"charge": 4})],
+    ids=["lost", "down"],
+)
+def test_a_key_declared_as_the_warning_says_leaves_each_call_one_request(tmp_path, trouble, sent) -> None:
+    store = str(tmp_path / "shop.db")
+    with open_bank({}, deduplicates=False) as bank, EffectLog(store) as log:
+        shop = Shop(f"advised_{uuid.uuid4().hex[:8]}", bank.server_port, has_key=False, retry="default")
+        user = User(log, store, tmp_path, dataclasses.replace(shop, **SENDER | RESEND), bank)
+        with pytest.warns(EffectLogWarning, match="called as a plain function") as caught:
+            user.call()
+        user.obey(str(caught[0].message))
+        bank.requests.clear()
+        bank.trouble["charge"] = trouble.split()
+        for _ in range(sent["charge"]):
+            before = bank.requests["charge"]
+            user.call()
+            assert bank.requests["charge"] == before + 1
+        assert (bank.requests, bool(user.error)) == (sent, trouble == "lost ok")
+
+
+@pytest.mark.parametrize(
+    ("shop", "trouble", "cause"),
+    [
+        (CALLER, "down", "effect 'charge:zq' raised advised_shop.DownError: 503 for the charge. Run "),
+        ({}, "refused", "effect 'charge:zq' raised advised_shop.RefusedError: 402 for the charge. Run "),
+        ({}, "lost", "effect 'charge:zq' raised TimeoutError and is in doubt, so run "),
+        ({"approval": "charge"}, "ok", "effect 'charge:zq' waits for an approval, so run "),
+    ],
+)
+def test_a_log_line_begins_with_the_cause_and_ends_with_the_exceptions_step(
+    tmp_path, caplog, shop, trouble, cause
+) -> None:
+    store = str(tmp_path / "shop.db")
+    with open_bank({"charge": [trouble]}, deduplicates=False) as bank, EffectLog(store) as log:
+        user = User(
+            log, store, tmp_path, Shop(f"advised_{uuid.uuid4().hex[:8]}", bank.server_port, **shop), bank
+        )
+        error = user.call()
+    assert caplog.messages[-1].startswith(f"effectlog: {cause}")
+    assert re.split(r"(?:dead letter|is held)\. ", caplog.messages[-1])[1] in error
+    assert error.startswith(cause) == ("is held" in error)

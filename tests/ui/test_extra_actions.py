@@ -121,7 +121,7 @@ async def test_erasing_dismisses_a_dead_letter_and_keeps_its_key(log, desk):
     for path in (link.removesuffix("/erase"), "/runs?state=failed"):
         assert link in (await client.get(path)).text
     text = await text_at(client, link)
-    for expected in ("charge:<i>A-1", child.id[-8:], "dismisses the dead letter"):
+    for expected in ("charge:<i>A-1", child.id[-8:], "can then finish this run"):
         assert expected in text
     assert re.search(r"(?s)Erased 2 runs.*VACUUM", (await submit(client, link)).text)
     assert "Nothing needs a person" in await text_at(client, "/")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from datetime import timedelta
 from typing import Any
 
@@ -31,10 +32,9 @@ async def test_a_retry_is_offered_only_if_it_could_help(log: EffectLog, desk: An
         await log.run(order, final)
     for path in ("/", f"/runs/{failed.value.run_id}"):
         text = (await desk().get(path)).text
-        assert ("/retry" in text, "a new run" in text) == (not final, final)
+        assert ("/retry" in text, " applied" in text) == (not final, final)
     health = await examine(log.run_service, timedelta(days=1))
-    (advice,) = health.problems
-    assert ("retry" in advice, "a new run" in advice) == (not final, final)
+    assert ["retry" in advice for advice in health.problems] == [True] * (not final)
 
 
 async def test_a_declined_card_gets_advice_and_no_red_button(log: EffectLog, desk: Any) -> None:
@@ -47,7 +47,7 @@ async def test_a_declined_card_gets_advice_and_no_red_button(log: EffectLog, des
         assert f'<a class="quiet" href="{run}/erase">' in text
         assert "danger" not in text
         assert ">Retry" not in text
-    assert "calling the task again, which also repeats the effects that completed here" in text
+    assert "Nothing was applied. To try other values" in text
 
 
 @effect(key="charge:{provider}", not_applied=ConnectionRefusedError, in_doubt="resend")
@@ -95,3 +95,32 @@ async def test_safe_text_is_escaped_on_the_page(log: EffectLog, desk: Any, kind:
     pages = [(await desk().get(path)).text for path in ("/", f"/runs/{run.id}")]
     assert "&lt;blink" in pages[1]
     assert "<blink" not in "".join(pages)
+
+
+@effect(key="send", in_doubt="resend", not_applied=ConnectionRefusedError)
+def send(lost: bool) -> None:
+    raise TimeoutError if lost else ConnectionRefusedError
+
+
+@durable_task(key="send:{number}", retry=Retry(max_attempts=1))
+def sends(number: int, lost: bool = False) -> None:
+    send(lost)
+
+
+@durable_task
+def falls_back(number: int) -> None:
+    with contextlib.suppress(RunFailed):
+        sends(number)
+    charge("<b>")
+
+
+async def test_retry_all_names_the_doubts_and_spares_a_run_that_another_has_replaced(log, desk) -> None:
+    await log.run(falls_back, 1)
+    for arguments in ((2, True), (3,)):
+        with pytest.raises(RunFailed):
+            await log.run(sends, *arguments)
+    client, path = desk(), "/retry?state=failed"
+    form = (await client.get(path)).text
+    assert "A retry may send 1 effect in doubt again" in form
+    await client.post(path, data={"counted_at": re.search(r'"counted_at" value="(.*?)"', form)[1]})
+    assert [run.idempotency_key for run in await log.list_runs(state="failed")] == ["send:1"]

@@ -68,9 +68,8 @@ async def test_enter_in_a_reason_approves_nothing_and_a_rejection_gets_no_retry(
     assert "rejected by ann" in await page.inner_text("main")
     await finish(log, await log.get_run(run.id))
     (cause,) = set(re.findall(r"cause=\w+", (await desk().get("/")).text))
-    for path in ("/", f"/runs/{run.id}"):
+    for path in ("/", f"/runs/{run.id}", f"/runs?{cause}"):
         assert "/retry" not in (await desk().get(path)).text
-    assert "/retry" in (await desk().get(f"/runs?{cause}")).text, "a deploy may have added a handler"
 
 
 async def test_rows_begin_with_the_key_and_the_totals_come_first(log, desk):
@@ -188,7 +187,7 @@ async def sends() -> None:
 async def test_a_lost_worker_is_named_and_a_resend_stands_under_its_own_attempt(log, desk):
     run = await log.enqueue(sends)
     await paused(log, run, task="guidance.sends", effect="guidance.send")
-    assert "Its worker is gone" in (await desk().get(f"/runs/{run.id}")).text
+    assert "lost its owner" in (await desk().get(f"/runs/{run.id}")).text
     async with log.worker():
         await run.result(30)
     text = text_of((await desk().get(f"/runs/{run.id}")).text)

@@ -222,7 +222,7 @@ async def test_why_nothing_moves_is_said_where_somebody_looks(
         await page.goto(f"{site}runs/{run.id}")
         while "No worker is alive" in await page.inner_text("main"):  # Until it has reported itself.
             await page.reload()
-        assert "No live worker knows the task page.greet" in await page.inner_text("main")
+        assert "No worker knows it" in await page.inner_text("main")
 
 
 @pytest.mark.slow
@@ -276,5 +276,5 @@ async def test_a_destination_that_asked_for_a_pause_is_named(log: EffectLog, sit
         assert "paused" in await row.inner_text()
         await page.goto(f"{site}runs/{runs[1].id}")
         text = await page.inner_text("main")
-        assert "It is due in 10 min" in text
+        assert "Due in 10 min" in text
         assert "the destination asks for a pause" in text

@@ -29,12 +29,16 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 @pytest.fixture
 def terminal(store: str, tmp_path: Any) -> Any:
-    return lambda *arguments: " ".join(Terminal(tmp_path, str(store)).inside(*arguments).out.split())
+    def enter(*arguments: str) -> str:
+        done = Terminal(tmp_path, str(store)).inside(*arguments)
+        return " ".join(f"{done.out} {done.err}".split())
+
+    return enter
 
 
 def assert_advises_a_call(*texts: str) -> None:
     for text in texts:
-        assert "next call" in text
+        assert "next call" in text or "call the task again" in text.lower()
         for wrong in (
             "call:",
             "new run",
@@ -54,9 +58,8 @@ async def test_after_a_decline_everything_advises_the_next_call(log, desk, termi
         await pay("A")
     run_id = failed.value.run_id
     pages = [(await desk().get(path)).text for path in ("/", "/runs?state=failed", f"/runs/{run_id}")]
-    assert_advises_a_call(*pages, terminal("show", run_id), terminal("doctor"), failed.value.__notes__[-1])
-    assert "until it is called again" in caplog.text
-    assert "another key" not in caplog.text
+    assert ["/retry" in page or "Refused, with nothing" not in page for page in pages[:2]] == [False, False]
+    assert_advises_a_call(pages[2], terminal("show", run_id), failed.value.__notes__[-1], caplog.text)
     assert_advises_a_call(terminal("retry", "--task", pay.spec.name))
 
 
@@ -79,7 +82,7 @@ async def test_after_a_decision_everything_advises_the_next_call(
 
     monkeypatch.setattr(run_module, "AFTER", 0)
     waiting = asyncio.create_task((await log.get_run(run_id)).result())
-    await eventually(lambda: "Call the task instead" in caplog.text)
+    await eventually(lambda: "because only a call resumes it" in caplog.text)
     assert await pay("B") == await waiting == "B"
 
 
@@ -140,7 +143,8 @@ async def test_after_a_kill_only_a_call_with_the_same_card_resumes(log, store, d
     (run,) = await log.list_runs(task="killed.pay")
     await eventually(lambda: log.run_service.engine.read(log.run_service.lapsed()), interval=0.05)
     page = await desk().get(f"/runs/{run.id}")
-    assert_advises_a_call(page.text, terminal("show", run.id), terminal("doctor"))
+    for text in (page.text, terminal("show", run.id), terminal("doctor")):
+        assert "check at the destination" in text.lower()
     other, same = call("B"), call("A")
     assert (other.stdout, "EffectConflict" in other.stderr) == ("", True)
     assert (same.stdout, same.returncode) == ("A\n", 0)

@@ -123,11 +123,7 @@ def _by_urllib(error: BaseException) -> bool:
 NOT_SENT_SOCKET: Final = _group(
     "NOT_SENT_SOCKET",
     "The host refused the connection, its name did not resolve, or urllib could not connect.",
-    {
-        "builtins.ConnectionRefusedError": is_first,
-        "socket.gaierror": is_first,
-        "urllib.URLError": _by_urllib,
-    },
+    {"builtins.ConnectionRefusedError": is_first, "socket.gaierror": is_first, "urllib.URLError": _by_urllib},
 )
 
 

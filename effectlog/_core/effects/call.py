@@ -34,12 +34,7 @@ from effectlog._core.effects.settle_doubt import (
     stay_in_doubt,
     take_back_unfit,
 )
-from effectlog._core.effects.sync_or_async import (
-    Commit,
-    Invoke,
-    Sleep,
-    returned,
-)
+from effectlog._core.effects.sync_or_async import Commit, Invoke, Sleep, returned
 from effectlog._core.effects.transactional import InvokeWithin, after_rollback, check_fits
 from effectlog._core.features.approvals.ask import ask_first, check_unchanged
 from effectlog._core.features.limits.outages import held_back, note_request, note_response

@@ -16,12 +16,7 @@ from effectlog._core.attempt.stop import UnreadableHere
 from effectlog._core.decorators.spec import EffectCall, EffectSpec
 from effectlog._core.keys import Seals, differing, is_same_function
 from effectlog.codec import convert, declared, misfit
-from effectlog.errors import (
-    DecodingError,
-    EffectConflict,
-    EffectLogControl,
-    EncodingError,
-)
+from effectlog.errors import DecodingError, EffectConflict, EffectLogControl, EncodingError
 from effectlog.store.from_url import store_flag
 from effectlog.store.rows import EffectRow
 from effectlog.store.rules.late_outcomes import is_late_outcome
@@ -78,11 +73,11 @@ def _check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
     names = [name for name in differing(stored, given, defaults) if name not in call.spec.ignore]
     if names:
         raise EffectConflict(
-            f"effect key {call.key!r} of run {effect.run_id} was already used with a different "
+            f"effect key {call.key!r} of run {effect.run_id} was already used with a different value for "
             f"{', '.join(names)}, so {call.spec.name} was not called again. If both calls are one operation, "
             "list the arguments that may differ in the effect's ignore=. If not, add the differing values to "
             "its key. The recorded call keeps its record if the effect is a module-level function whose key "
-            "is a template over plain arguments, without ignore=; otherwise change the key for new runs alone",
+            "is a template over plain arguments, without ignore=; otherwise change the key only for new runs",
             run_id=effect.run_id,
             effect_key=call.key,
             parameters=names,

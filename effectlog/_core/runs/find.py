@@ -67,9 +67,7 @@ async def run_id_by_key(log: RunService, tasks: Sequence[str], key: str) -> str:
                 raise kept.error(run_id, task, state)
         why = await unknown_task(log, tasks[0]) or "the run may have been purged, or was never created"
         raise RunNotFound(
-            f"no run of {tasks[0]} has the run key {key!r}; {why}",
-            task=tasks[0],
-            idempotency_key=key,
+            f"no run of {tasks[0]} has the run key {key!r}; {why}", task=tasks[0], idempotency_key=key
         )
     if len(found) > 1:
         scopes = {f"task:{task}" for task in tasks}

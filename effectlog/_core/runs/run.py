@@ -21,6 +21,7 @@ from effectlog._base.error_info import (
     type_name,
     with_original,
     without_middle,
+    without_old_advice,
 )
 from effectlog._base.internals.callers import waiting_line
 from effectlog._base.model import MAIL, RunRecord, RunState
@@ -52,7 +53,7 @@ from effectlog._core.runs.doubts import contract_of
 from effectlog._core.runs.purged import NO_KEY, Key
 from effectlog._core.runs.send import not_found
 from effectlog._core.runs.service import RunService
-from effectlog._core.runs.situations import queue_of, served_tasks, situations, step_of, unfinished
+from effectlog._core.runs.situations import served_tasks, situations, step_of, unfinished
 from effectlog.clock import Duration
 from effectlog.codec import Codec, declared, misfit
 from effectlog.errors import (
@@ -101,7 +102,7 @@ class Run(Generic[R_co]):
         self._curable = False
         """Whether a retry could help such a run."""
         self._step: Step | None = None
-        """The next step after a failure. An attempt gets none, because its own run's step includes it."""
+        """The next step after a failure, once it is read."""
         self.id: str = run_id
         """The run's id."""
         self.created: bool = created
@@ -194,11 +195,13 @@ class Run(Generic[R_co]):
         kind, message, traceback = (error.type, error.message, error.traceback) if error else ("", "", "")
         message = without_middle(kind, message)
         store = store_flag(self._log.engine.store.name)
-        step = self._step.line(store) if self._step else ""
+        advice = (self._step or look_first(self.id)).line(store)
+        # A calling run stores this text, and gets a step of its own.
+        tail = "It is undone" * self._undone if attempt_or_none() else advice
         task, rejected = self._task, kind == type_name(EffectRejected)
         needs_call = task is not None and task.ignore and not (rejected or task.undoes)
         failed = RunFailed(
-            sentences(f"run {self.id} {FAILED_WITH} {kind}: {message}", step),
+            sentences(f"run {self.id} {FAILED_WITH} {kind}: {without_old_advice(message)}", tail),
             run_id=self.id,
             type_name=kind,
             message=message,
@@ -207,13 +210,12 @@ class Run(Generic[R_co]):
             **({"_awaits_next_call": True} if needs_call else {}),
         )
         if traceback:  # Python prints notes below the message, where users look for their own code.
-            failed.add_note(f"\n{TASK_HEADING}\n\n{traceback}")
+            failed.add_note(f"\n{TASK_HEADING}\n\n{without_old_advice(traceback)}")
         if self._replayed:
-            failed.add_note(f"Run {self.id} had already failed, so this call sent nothing")
+            failed.add_note(f"This error is a replay: run {self.id} had already failed, so nothing was sent")
         if self._curable and not (rejected or is_final(error)):  # Few callers log an error's notes.
-            line = 'effectlog: run %s had already failed, and its task lacks retry="caller", so %s. %s'
-            advice = step or look_first(self.id).line(store)
-            logger.warning(line, self.id, "this call sent nothing", advice, extra={"run_id": self.id})
+            line = 'effectlog: run %s had already failed, and without retry="caller" a call sends nothing. %s'
+            logger.warning(line, self.id, advice, extra={"run_id": self.id})
         if end.error_fields is not None:
             _fields[failed] = end.error_fields, guarded(self._log.codec)
         raise failed
@@ -290,7 +292,6 @@ class Run(Generic[R_co]):
 async def outcome_of(run: Run[R], end: RunEnd) -> R:
     """Return the result, or raise the error with the run's next step. Call this outside attempts."""
     if end.state is RunState.FAILED:
-        run._step = look_first(run.id)  # noqa: SLF001 - same module
         restarts = run._task is not None and run._task.by_caller  # noqa: SLF001 - same module
         with contextlib.suppress(EffectLogError):  # The store's trouble must not hide the run's error.
             async for now in situations(run._log, [run.id]):  # noqa: SLF001 - same module
@@ -307,7 +308,7 @@ def note_undo(run: Run[Any], state: RunState) -> None:
 def note_replay(run: Run[Any], task: TaskSpec, *, acted_on: bool) -> None:
     """Let the run's RunFailed say that the call has only found it. ``acted_on``: by an undo or a caller."""
     run._replayed = True  # noqa: SLF001 - same module
-    run._curable = not (acted_on or task.on_dead or task.undoes or task.by_caller)  # noqa: SLF001 - same module
+    run._curable = not (acted_on or task.on_dead or task.undoes or task.by_caller)  # noqa: SLF001
 
 
 # --- The task's own error -----------------------------------------------------------------------------------
@@ -346,10 +347,8 @@ def as_own_error(failed: RunFailed) -> RunFailed:
 async def why_held(log: RunService, run: StoredRun) -> RunHeld:
     """Build the error that says why a run is held: an effect is in doubt, or waits for an approval."""
     run_id = run.row.id
-    questions = (await log.record_of(run)).questions
-    asked = [question.effect_key for question in questions if question.open]
-    doubts = doubts_that_hold(run.effects, asked=bool(asked))
-    now = await unfinished(log, run)
+    now, questions = await unfinished(log, run), (await log.record_of(run)).questions
+    doubts = doubts_that_hold(run.effects, asked=bool(now.asked))
     mails = (contract_of(one) for one in run.effects if one.key in doubts and one.name == MAIL)
     held = RunHeld(
         sentences(
@@ -358,7 +357,7 @@ async def why_held(log: RunService, run: StoredRun) -> RunHeld:
             next_step(now).line(store_flag(log.engine.store.name)),
         ),
         run_id=run_id,
-        effect_keys=[*doubts, *asked],
+        effect_keys=[*doubts, *now.asked],
         in_doubt=tuple(effect.name for effect in run.effects if effect.key in doubts),
         to_approve=tuple(question.effect for question in questions if question.open),
     )
@@ -509,14 +508,7 @@ async def _check_for_worker(log: RunService, run_id: str, line: tuple[str, int])
             return
         own = sorted(name for name in names if not name.startswith(PREFIX))
         others = f"; the live workers know {', '.join(own)}" if own else ""
-        queue, step = await queue_of(log, row.task), await step_of(log, run_id)
-        why = f"no live worker knows its task {row.task}{others}"
-        if row.needs_call or queue:
-            why = f"its task {row.task} " + ("has ignore=" if row.needs_call else f"needs the queue {queue}")
-        advice = step.line(store_flag(log.engine.store.name))
-        warn(
-            sentences(f"result() waits for run {run_id}, and {why}", advice),
-            line,
-            run_id=run_id,
-            task=row.task,
-        )
+        why = "has ignore=" if row.needs_call else f"is known to no live worker{others}"
+        step = (await step_of(log, run_id)).line(store_flag(log.engine.store.name))
+        problem = f"result() waits for run {run_id}, whose task {row.task} {why}"
+        warn(sentences(problem, step), line, run_id=run_id, task=row.task)

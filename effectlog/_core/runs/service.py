@@ -173,14 +173,7 @@ class RunService:
             reason = f"it is {outcome.state}, and only failed and cancelled runs are retried"
             if outcome.state is RunState.HELD:
                 reason += f". {look_first(run_id).line(store_flag(self.engine.store.name))}"
-            elif outcome.state is RunState.SUCCEEDED:
-                reason += f". {self.how_to_repeat(run_id)}"
         raise ActionRefused(f"run {run_id} is not retried: {reason}", run_id=run_id, reason=reason)
-
-    def how_to_repeat(self, run_id: str) -> str:
-        """Say how to execute a succeeded run again. The command lacks ``--yes``, because it pays twice."""
-        erase = f"effectlog erase {run_id} --keep-keys 0s{store_flag(self.engine.store.name)}"
-        return f"While you develop, '{erase}' lets the next call send every effect again"
 
     async def _move(self, command: c.CancelRun | c.RetryRun) -> c.Outcome:
         """Apply a command. If the run has an owner, apply the command again with the set of dead owners."""

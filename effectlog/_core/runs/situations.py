@@ -18,8 +18,7 @@ from effectlog._core.worker.worker_status import order_of, queues_of
 from effectlog.store.rows import StoredRun
 from effectlog.store.rules.undo import handles_failure, is_child
 
-_AT_A_TIME = 25
-"""Few, because the runs come with their values."""
+_AT_A_TIME = 25  # Few, because the runs come with their values.
 _DESCENDANTS = 50
 
 
@@ -39,48 +38,40 @@ async def situations(log: RunService, run_ids: Sequence[str]) -> AsyncIterator[S
         some = run_ids[at : at + _AT_A_TIME]
         parents = {one.id for one in await log.engine.read(log.engine.reads.outlines(some)) if one.children}
         for run in await _stored(log, some):
-            if not run.row.state.ended:
-                yield await unfinished(log, run)
-                continue
-            now = await _with_callers(log, run)
-            yield await _with_children(log, now) if run.row.id in parents else now
+            has_children = run.row.id in parents
+            yield await (_ended(log, run, has_children) if run.row.state.ended else unfinished(log, run))
 
 
 async def unfinished(log: RunService, run: StoredRun) -> Situation:
     row, now = run.row, log.engine.store.clock.wall()
     asked = [one.effect_key for one in question_records(run.marks, now=now) if one.open]
+    found = Situation(run, asked=asked, held_inner=min(await log.held_among(run.awaited), default=""))
     idle = bool(await log.gone([row])) if row.state is RunState.RUNNING else not row.due_in(now)
     if not (idle or row.state is RunState.PENDING):
-        return Situation(run, asked=asked, held_inner=min(await log.held_among(run.awaited), default=""))
+        return found
     stalled = row.needs_call or row.task not in await log.engine.read(served_tasks(log))
-    return Situation(run, asked=asked, stalled=stalled, queue=await queue_of(log, row.task))
+    queues = queues_of(map(order_of, await log.engine.read(log.engine.store.workers())))
+    return replace(found, stalled=stalled, queue=queues.get(row.task))
 
 
-async def _with_callers(log: RunService, run: StoredRun) -> Situation:
-    """Add the runs that the failure has come from, and the run that it has gone to."""
+async def _ended(log: RunService, run: StoredRun, has_children: bool) -> Situation:
     chain = await _stored(log, failed_runs(run.row.error))
     inner = list(takewhile(lambda one: one.row.state in (RunState.FAILED, RunState.CANCELLED), chain))
-    parents = await _stored(log, [run.parent_id] if run.parent_id else [])
-    return Situation(run, inner, parent=parents[0] if parents else None)
-
-
-async def _with_children(log: RunService, now: Situation) -> Situation:
-    run_id, made, handles = now.run.row.id, False, False
-    for depth, child in await below(log, run_id, _DESCENDANTS):
+    parents = await _stored(log, [run.parent_id] if run.parent_id and not handles_failure(run) else [])
+    made, handles, undo = False, False, None
+    for depth, child in await below(log, run.row.id, _DESCENDANTS) if has_children else ():
         handles = handles_failure(child) if depth == 1 else handles
         made |= not handles and bool(child.completed or child.unsettled or not child.row.state.ended)
-        if is_child(run_id, child.idempotency_key) and child.row.state is not RunState.SUCCEEDED:
-            now = replace(now, undo=child.row.id)
-    handled = (f"Run {one.run_id} of {one.task} {one.did}" for one in await aftermath(log, run_id))
-    return replace(now, made_runs=made, handled=next(handled, ""))
+        if is_child(run.row.id, child.idempotency_key) and child.row.state is not RunState.SUCCEEDED:
+            undo = child.row.id
+    failed = [*([run] if has_children else []), *inner, *(one for one in parents if one.row.error)]
+    handlers = [handler for one in failed for handler in await aftermath(log, one.row.id)]
+    handled = "".join(f"Run {one.run_id} of {one.task} {one.did}" for one in handlers[:1])
+    return Situation(run, inner, made_runs=made, undo=undo, handled=handled, parent=next(iter(parents), None))
 
 
 async def _stored(log: RunService, run_ids: Sequence[str]) -> list[StoredRun]:
     return await log.engine.read(log.engine.reads.get_many(run_ids)) if run_ids else []
-
-
-async def queue_of(log: RunService, task: str) -> str | None:
-    return queues_of(map(order_of, await log.engine.read(log.engine.store.workers()))).get(task)
 
 
 async def served_tasks(log: RunService) -> frozenset[str]:

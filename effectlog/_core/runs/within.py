@@ -126,9 +126,7 @@ class Within:
         return BlockingWithin(self._runtime, self._enqueuer, self._transaction)
 
     async def apply(
-        self,
-        *commands: c.CreateRuns | c.Decision,
-        attempt: RunningAttempt | None,
+        self, *commands: c.CreateRuns | c.Decision, attempt: RunningAttempt | None
     ) -> list[c.Outcome]:
         """Apply the commands in the caller's transaction, as a ``Target`` for ``enqueue`` and ``emit``."""
         first = await self._wait_for_earlier_records(attempt, commands)
@@ -166,9 +164,7 @@ class BlockingWithin(Within):
     """``Within`` for a blocking database driver. Its coroutines never suspend, so they need no loop."""
 
     async def apply(
-        self,
-        *commands: c.CreateRuns | c.Decision,
-        attempt: RunningAttempt | None,
+        self, *commands: c.CreateRuns | c.Decision, attempt: RunningAttempt | None
     ) -> list[c.Outcome]:
         first = await self._wait_for_earlier_records(attempt, commands)
         return self._store.apply_within_sync(self._transaction, (*first, *commands))[len(first) :]

@@ -43,7 +43,7 @@ def report_end(
         now = _situation(attempt, command, moved.state)
         logger.warning(
             # Omit the errors' texts, because they may contain a destination's response.
-            "effectlog: %s, so %s is held. %s",
+            "effectlog: %s, so run %s is held. %s",
             *(why_it_is_held(now), _named(attempt), next_step(now).line(store_flag(attempt.store_name))),
             exc_info=raised if command.outcome is AttemptOutcome.ERROR else None,
             extra=attempt.extra,
@@ -53,7 +53,7 @@ def report_end(
         quit_ = attempt.quit_in(error)
         logger.log(
             logging.WARNING if has_caller and not quit_ else logging.ERROR,
-            "effectlog: %s. So %s has failed%s. %s",
+            "effectlog: %s. Run %s has failed%s, and is a dead letter. %s",
             "the task has quit" if quit_ else _why(attempt, command),
             *(_named(attempt), _after_tries(attempt, command)),
             after_failure(_situation(attempt, command, moved.state), command.on_dead, attempt.store_name),
@@ -61,12 +61,12 @@ def report_end(
             extra=_about_error(attempt, command),
         )
     elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.HELD:
-        line = "effectlog: %s was answered while it was being held, so it resumes at once"
+        line = "effectlog: run %s was answered while the run was being held, so it resumes at once"
         logger.info(line, _named(attempt), extra=attempt.extra)
     elif moved.state is RunState.PENDING and command.outcome is not AttemptOutcome.WAITED and command.error:
         released = command.outcome is AttemptOutcome.RELEASED  # Nothing is wrong with the task.
         logger.warning(
-            "effectlog: %s. So %s is tried again in %.1f s (%s)",
+            "effectlog: %s. Run %s is tried again in %.1f s (%s)",
             *(_why(attempt, command), _named(attempt), command.delay),
             "this uses up no try" if released else _next_try(attempt),
             exc_info=raised if not released and _is_new_error(attempt, command) else None,
@@ -81,7 +81,7 @@ def report_late_error(attempt: Attempt, error: BaseException | None) -> None:
         if all(isinstance(cause, Exception) for cause in with_causes(leaf)):
             info = describe(leaf)
             logger.warning(
-                "effectlog: %s: %s, raised after attempt %s of %s had ended. That uses up no try; check "
+                "effectlog: %s: %s, raised after attempt %s of run %s had ended. That uses up no try; check "
                 "whether another attempt would raise it too",
                 *(info.type, info.message, attempt.fence.attempt, _named(attempt)),
                 exc_info=_raised(leaf),
@@ -111,13 +111,13 @@ def after_failure(now: Situation, child: NewRun | None, store_name: str) -> str:
         now = replace(now, handled=f"Run {child.id} of {child.task} handles the failure")
     # Only the store has what its relatives have done.
     related = now.run.parent_id or now.made_runs or failed_runs(row.error)
-    step = look_first(row.id) if related and not now.undo else next_step(now)
+    step = look_first(row.id) if related and not (now.undo and now.may_be_applied) else next_step(now)
     return step.line(store_flag(store_name))
 
 
 def _named(attempt: Attempt) -> str:
     key = attempt.run.idempotency_key
-    return f"run {attempt.run_id} of {attempt.task.name}" + ("" if key is None else f" for {key!r}")
+    return f"{attempt.run_id} of {attempt.task.name}" + ("" if key is None else f" for {key!r}")
 
 
 def _next_try(attempt: Attempt) -> str:

@@ -13,11 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from effectlog._base.model import (
-    BODY_MARKS,
-    AttemptOutcome,
-    MarkKind,
-)
+from effectlog._base.model import BODY_MARKS, AttemptOutcome, MarkKind
 from effectlog._base.retry import Retry
 from effectlog.store.rows import EffectRow, StoredRun
 

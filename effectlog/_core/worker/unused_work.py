@@ -8,10 +8,7 @@ from typing import Any
 
 from effectlog._base.error_info import with_causes
 from effectlog._base.internals.callers import line_of_idle_retry
-from effectlog._base.model import (
-    EffectState,
-    MarkKind,
-)
+from effectlog._base.model import EffectState, MarkKind
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.decorators.registry import is_alert

@@ -6,6 +6,7 @@ import json
 import re
 from typing import Any
 
+from effectlog._base.error_info import without_old_advice
 from effectlog._base.model import ErrorInfo
 from effectlog._base.printable import one_line
 
@@ -24,12 +25,9 @@ _PHRASES = {
     "its policy is to hold": "its outcome is unknown, so a person must decide",
     "the send horizon passed": "the time for a safe repeat ended",
     " (send horizon passed)": "",
-    "; an effect has failed permanently, and every attempt sees that again: make a new run, with another key; "
-    "it repeats this run's completed effects": "",
-    ". To send it anyway, start a new run": "",
     "__main__.": "",
 }
-"""What earlier builds have stored in errors. Some of it is harmful advice."""
+"""What earlier builds have stored in errors."""
 MANY_DOUBTS = 5
 """The number of doubts from which ``doctor`` and the web page name the commands for many."""
 RELEASE_MANY = (
@@ -42,7 +40,7 @@ def plain(text: str) -> str:
     """Reword a term or a sentence that effectlog has stored. Never pass an application's own text."""
     for phrase, better in _PHRASES.items():
         text = text.replace(phrase, better)
-    return _TERMS.get(text, text)
+    return _TERMS.get(text) or without_old_advice(text)
 
 
 def explained(term: str) -> str:

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 
 from effectlog._base.model import EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
-from effectlog.store.rows import EffectRow, MarkRow, NewRun, RunRow, StoredSummary
+from effectlog.store.rows import EffectRow, MarkRow, NewRun, RunRow, StoredRun, StoredSummary
 from effectlog.store.working_set import MarkId, WorkingSet, insert_runs
 
 PREFIX = "undo:"
@@ -35,7 +35,7 @@ def is_child(run_id: str | None, key: str | None) -> bool:
     return run_id is not None and key == child_key(run_id)
 
 
-def handles_failure(run: StoredSummary) -> bool:
+def handles_failure(run: StoredRun | StoredSummary) -> bool:
     """Whether this run undoes its parent, or ``on_dead=`` created it for its parent's failure."""
     return (run.idempotency_key or "").startswith(f"dead:{run.parent_id}:")
 

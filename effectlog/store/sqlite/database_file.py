@@ -167,10 +167,7 @@ def tidy(path: str) -> None:
 
     Use a new connection: an older one has lost its locks if any code closed a descriptor of the file.
     """
-    with (
-        contextlib.suppress(sqlite3.Error),
-        contextlib.closing(_existing(path)) as connection,
-    ):
+    with contextlib.suppress(sqlite3.Error), contextlib.closing(_existing(path)) as connection:
         connection.execute("PRAGMA fullfsync = ON")
         connection.execute("SELECT 1 FROM sqlite_schema").fetchone()
 

@@ -244,8 +244,7 @@ async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.batch(*(bench.start_of(fence, key) for key in ("a", "b", "c")))
     await bench.batch(
-        bench.finish_of(fence, key="a", result=b"1"),
-        bench.finish_of(fence, _NOT_APPLIED, key="b"),
+        bench.finish_of(fence, key="a", result=b"1"), bench.finish_of(fence, _NOT_APPLIED, key="b")
     )
     states = {effect.key: effect.state for effect in (await bench.stored(fence.run_id)).effects}
     wanted = {"a": EffectState.COMPLETED, "b": EffectState.FAILED, "c": EffectState.STARTED}

@@ -96,7 +96,7 @@ def test_each_way_to_call_lends_and_a_key_may_read_a_lent_object(store) -> None:
         log.sync.run(Shop.pay, shop, 2, "A", "run")
         shop.pay.with_options(correlation_id="Ada")(3, "A", cents=7)
         other.pay(3, "A")
-        with pytest.raises(IdempotencyConflict, match="another cents"):
+        with pytest.raises(IdempotencyConflict, match="value for cents"):
             shop.pay(3, "A", cents=8)
     assert (shop.keys, other.keys) == (["once", "run", "default"], ["default"])
 
@@ -109,7 +109,7 @@ async def test_a_redelivered_webhook_ships_once_the_conflicts_advice_is_followed
     providers.down("paid")
     with pytest.raises(ConnectionRefusedError):
         await before("paid", 1)
-    with pytest.raises(IdempotencyConflict, match=r'key=\.\.\., retry="caller", ignore=\["sent_at"\]'):
+    with pytest.raises(IdempotencyConflict, match=r'key=\.\.\., ignore=\["sent_at"\]'):
         await before("paid", 2)
     after = lending(deliver, "sent_at", "{event}", aliases=before.spec.name)
     await after("paid", 3)
@@ -213,7 +213,7 @@ async def test_an_enqueue_and_a_connection_are_refused_and_record_nothing(log) -
 async def test_an_unstorable_argument_leads_to_ignore_unless_it_is_a_connection(log) -> None:
     async def pay(client: object) -> None: ...
 
-    with pytest.raises(EncodingError, match=r'key=\.\.\., retry="caller", ignore=\["client"\].*effect'):
+    with pytest.raises(EncodingError, match=r'key=\.\.\., ignore=\["client"\].*effect'):
         await task(pay, key="order")(Shop())
     with closing(sqlite3.connect(":memory:")) as connection, pytest.raises(EncodingError) as caught:
         await task(pay, key="order")(connection)

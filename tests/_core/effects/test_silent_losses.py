@@ -285,4 +285,7 @@ def test_a_direct_call_warns_if_a_log_is_open_and_no_task_is_declared(
     )
     assert done.stdout == "sent\n" * sent
     assert done.stderr.count("EffectLogWarning") == warns
-    assert ("shop.py:12: " in done.stderr, "@durable_task(key=...) above" in done.stderr) == (warns, warns)
+    assert ("shop.py:12: " in done.stderr, '@durable_task(key=..., retry="caller") above' in done.stderr) == (
+        warns,
+        warns,
+    )

@@ -274,11 +274,11 @@ async def test_the_error_suggests_resolve_then_retry_and_that_fixes_the_run(log:
             with pytest.raises(RunFailed) as failed:
                 await run.result(10)
             text = str(failed.value)
-            remedy = f"'effectlog resolve {run.id} {QUOTE}odd one{QUOTE} --applied JSON --by YOU'"
+            remedy = f"'effectlog resolve {run.id} {QUOTE}odd one{QUOTE} --applied JSON --by YOU --store "
             assert text.count(remedy) == 1
             assert "Receipt can't be stored" in text
             assert "return str(result)" in failed.value.traceback
-            assert text.index(remedy) < text.index(f"once that is done, 'effectlog retry {run.id} --store ")
+            assert text.index(remedy) < text.index(f"'effectlog retry {run.id} --store ")
             command = ["show", run.id, "--store", log.run_service.engine.store.name]
             shown = await asyncio.to_thread(CliRunner().invoke, command_line, command)
             assert re.search(
@@ -378,9 +378,7 @@ async def test_an_unknown_tag_releases_the_run(tmp_path: Path, where: str) -> No
 async def test_an_unstorable_task_result_fails_with_advice_to_fix_it_and_retry(log: EffectLog) -> None:
     run = await log.enqueue(returns_a_file)
     async with log.worker():
-        with pytest.raises(
-            RunFailed, match=r"use its content or its path; once that is done, 'effectlog retry"
-        ):
+        with pytest.raises(RunFailed, match=r"use its content or its path\. Once the cause is gone, retry"):
             await run.result(10)
 
 

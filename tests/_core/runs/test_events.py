@@ -60,7 +60,7 @@ async def test_one_key_makes_one_set_of_runs_however_many_emit_it(field: Field, 
     assert len({tuple(run.id for run in runs) for runs in sets}) == 1
     assert sum(runs[0].created for runs in sets) == 1
     assert len(await log.list_runs()) == 2
-    with pytest.raises(IdempotencyConflict, match="another payload"):
+    with pytest.raises(IdempotencyConflict, match="value for payload"):
         await log.emit("scheduler.order.placed", ORDER | {"id": 2}, idempotency_key="k")
     # Its scope is the event: the same key of another event is another set.
     (other_event,) = await log.emit("order.changed", ORDER, idempotency_key="k")

@@ -71,7 +71,7 @@ async def test_a_second_enqueue_gets_the_live_run_and_is_told_that_it_is_not_new
 async def test_another_payload_under_a_key_is_a_conflict_that_names_what_differs(log: EffectLog) -> None:
     task = slow.with_options(idempotency_key="k")
     first = await log.enqueue(task, "a", 0.3)
-    with pytest.raises(IdempotencyConflict, match="another seconds") as caught:
+    with pytest.raises(IdempotencyConflict, match="value for seconds") as caught:
         await log.enqueue(task, "a", 0.4)
     assert (caught.value.parameters, caught.value.run_id) == (["seconds"], first.id)
 

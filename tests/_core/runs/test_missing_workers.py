@@ -14,6 +14,7 @@ from support.polling import eventually
 
 from effectlog import EffectLog, EffectLogWarning, Run, durable_task
 from effectlog._core.runs import run as unserved
+from effectlog._core.runs import situations
 from effectlog.store import commands as c
 from effectlog.store.rows import StoredSummary
 
@@ -86,7 +87,7 @@ async def test_live_workers_of_other_tasks_are_told_with_what_they_know(store: s
 async def test_a_worker_that_shows_no_sign_of_life_counts_for_nothing(
     store: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(unserved, "SILENT_AFTER", -60.0)  # Every report is too old.
+    monkeypatch.setattr(situations, "SILENT_AFTER", -60.0)  # Every report is too old.
     async with EffectLog(store) as log:
         await log._engine.commit(
             c.ReportWorker("ghost", "ghost", "elsewhere", 1, 10, None, ("unserved.wanted",))

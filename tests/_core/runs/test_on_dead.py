@@ -151,7 +151,7 @@ async def test_the_log_line_of_the_dead_letter_names_what_acts_for_it(
     await dead(refunds)
     (made,) = await log.list_runs(task=gives_back)
     (line,) = [record.getMessage() for record in caplog.records if "dead letter" in record.getMessage()]
-    assert f"see first what run {made.id} of shop.refund does about it" in line
+    assert f"Run {made.id} of shop.refund handles the failure. If the work was reversed" in line
 
 
 async def test_doctor_and_show_name_what_was_done(log: EffectLog, dead: Any, tmp_path: Path) -> None:
@@ -159,7 +159,7 @@ async def test_doctor_and_show_name_what_was_done(log: EffectLog, dead: Any, tmp
     (problem,) = (await examine(log.run_service, timedelta(days=1))).problems
     assert "has made effect 'refund'" in problem
     shown = await _command(tmp_path, "show", run.id)
-    assert "before you retry: run " in shown.stdout
+    assert "has made effect 'refund'. If the work was reversed" in shown.stdout
 
 
 async def _command(folder: Path, *arguments: str, **options: Any) -> subprocess.CompletedProcess[str]:

@@ -117,7 +117,7 @@ async def test_a_repeated_error_says_that_it_is_a_replay(log: EffectLog) -> None
     own = await own_error(log, Shop.Declined("lost"), fails)
     assert str(own) == "declined: lost"
     assert "This error is a replay" in own.__notes__[-1]
-    assert "new key" in own.__notes__[-1]
+    assert "nothing was sent" in own.__notes__[-1]
 
 
 async def test_other_tasks_store_nothing_new(log: EffectLog) -> None:

@@ -133,7 +133,7 @@ def keys(log: EffectLog) -> list[str]:
 def test_a_repeated_call_sends_nothing(opened: EffectLog) -> None:
     assert [pay("A", 5), pay(order="A", cents=5)] == ["ch_A"] * 2
     assert (SENT, keys(opened)) == (["A"], ["order:A:EUR"])
-    with pytest.raises(IdempotencyConflict, match="another cents"):
+    with pytest.raises(IdempotencyConflict, match="value for cents"):
         pay("A", 6)
 
 
@@ -376,7 +376,7 @@ def test_the_tasks_own_error_is_caught_as_before_and_a_repeat_says_that_it_is_on
         assert isinstance(error, RunFailed)
         assert (error.code, error.amount, str(error)) == ("no_funds", 5, "declined: no_funds")
         assert ("is a replay" in "".join(error.__notes__)) == is_repeat
-        assert ("A new key would send every request again" in error.__notes__[-1]) == is_repeat
+        assert ("so nothing was sent" in error.__notes__[-1]) == is_repeat
     assert SENT == ["A"]
     for as_today in (lambda: refuses.once("A", "A"), lambda: opened.sync.run(refuses, "A")):
         with pytest.raises(RunFailed) as plain:

@@ -63,7 +63,9 @@ def files(text: str) -> set[str]:
 
 @pytest.mark.parametrize("task", [pay, pay_async], ids=["def", "async def"])
 class TestOnlyTheUsersFrames:
-    @pytest.mark.parametrize(("weather", "cure"), [("declined", "another key"), ("down", "effectlog retry")])
+    @pytest.mark.parametrize(
+        ("weather", "cure"), [("declined", "a new key"), ("down", "call the task again")]
+    )
     def test_a_failure_ends_with_its_cure(self, task, weather: str, cure: str) -> None:
         text = printed(task, weather, ERRORS[weather])
         assert files(text) == {"test_tracebacks.py"}
@@ -73,7 +75,7 @@ class TestOnlyTheUsersFrames:
     def test_a_hold_names_its_cause(self, task) -> None:
         text = printed(task, "slow", RunHeld)
         assert files(text) == {"test_tracebacks.py"}
-        assert "'effectlog resolve " in text
+        assert "raised TimeoutError and is in doubt" in text
         assert text.endswith("The cause: TimeoutError: the bank is slow\n")
 
     def test_a_refusal(self, task) -> None:

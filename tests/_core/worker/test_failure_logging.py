@@ -88,15 +88,14 @@ async def test_a_retry_is_a_warning_and_a_dead_letter_an_error(
         caplog.clear()
         retried, dead = await lines(tmp_path / f"{name}.db", caplog, task)
         assert (retried.levelno, dead.levelno) == (logging.WARNING, logging.ERROR)
-        assert (
-            "failed (error 1 of 2 allowed), and the run is tried again in 0.0 s: ValueError: declined"
-            in retried.getMessage()
-        )
-        assert "is a dead letter; 'effectlog retry " in dead.getMessage()
+        assert retried.getMessage().startswith("effectlog: ValueError: declined. Run ")
+        assert retried.getMessage().endswith("is tried again in 0.0 s (try 2 of 2)")
+        assert "has failed after 2 tries, and is a dead letter. " in dead.getMessage()
+        assert "'effectlog retry " in dead.getMessage()
         for line, attempt in ((retried, 1), (dead, 2)):
             fields = vars(line)
             assert (fields["task"], fields["attempt"]) == (name, attempt)
-            assert f"attempt {attempt} of run {fields['run_id']} ({name})" in line.getMessage()
+            assert f"Run {fields['run_id']} of {name}" in line.getMessage()
             assert 'raise ValueError("declined")' in str(line.exc_text)
 
 
@@ -119,8 +118,8 @@ async def test_a_dead_letter_does_not_promise_that_a_doubt_is_not_sent_again(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     (dead,) = await lines(tmp_path / "mails.db", caplog, mails)
-    told = "completed effects are not sent again, but 1 effect is in doubt and may be resent: see 'effectlog doubts --store"
-    assert told in dead.getMessage()
+    assert "Check at the destination whether it has applied effect 'mail'" in dead.getMessage()
+    assert "retry" not in dead.getMessage()
     assert "effect 'mail' raised ConnectionError: no answer" in dead.getMessage()
     caplog.clear()
     *_, dead = await lines(tmp_path / "fails.db", caplog, fails)
@@ -152,7 +151,7 @@ async def test_a_hold_is_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixt
         caplog.clear()
         (held,) = await lines(tmp_path / f"{number}.db", caplog, task)
         assert held.levelno == logging.WARNING
-        assert "left effect 'charge' in doubt, and the run is held for a decision" in held.getMessage()
+        assert "effect 'charge' raised ConnectionError and is in doubt, so run " in held.getMessage()
 
 
 @effect(key="payout", in_doubt="hold", approval="Pay out?")
@@ -168,7 +167,7 @@ async def test_a_question_is_told_as_one_and_not_as_a_doubt(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     (asked,) = await lines(tmp_path / "orders.db", caplog, asks)
-    assert "asks whether effect 'payout' may be sent, and the run waits for the answer" in asked.getMessage()
+    assert "effect 'payout' waits for an approval, so run " in asked.getMessage()
     assert "doubt" not in asked.getMessage()
 
 
@@ -211,7 +210,9 @@ async def test_what_may_be_sent_again_needs_no_decision_beside_a_question(
         run = await log.enqueue(mails_and_asks, SECRET)
         with pytest.raises(RunHeld) as held:
             await run.result(timeout=20)
-    told = [record.getMessage() for record in caplog.records if " asks whether " in record.getMessage()]
+    told = [
+        record.getMessage() for record in caplog.records if " waits for an approval" in record.getMessage()
+    ]
     assert len(told) == 1
     for text in (*told, str(held.value)):
         assert "'mail'" not in text

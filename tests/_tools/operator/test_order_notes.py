@@ -160,7 +160,7 @@ async def test_an_unserved_queue_is_named_instead_of_an_import(log: EffectLog) -
             f"1 pending run of order.plain: waits for {DEFAULT}",
             f"1 waiting run of order.plain will need {DEFAULT}",
         ]
-        with pytest.warns(EffectLogWarning, match=DEFAULT):
+        with pytest.warns(EffectLogWarning, match="effectlog worker MODULE --queue default"):
             await handles._check_for_worker(log.run_service, run.id, (__file__, 1))
 
 

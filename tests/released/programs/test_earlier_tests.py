@@ -42,7 +42,17 @@ SINCE_BOTH = {"test_an_error_of_the_codec_itself_does_not_send_it_again": "the f
 SINCE_THIRD = {
     "test_nobody_is_told_to_retry_what_every_attempt_sees_again": "RunFailed advises no retry either"
 }
-DIFFERENT = {SECOND: SINCE_SECOND | SINCE_BOTH, THIRD: SINCE_THIRD | SINCE_BOTH, SIXTH: {}}
+_HINT = "the error is the same, but no longer translates another library's word"
+HINTS = {
+    "test_a_task_says_how_it_is_called": _HINT,
+    "test_an_option_that_there_is_not_is_told_with_the_one_that_is_meant": _HINT,
+    "test_an_option_of_a_call_that_is_given_as_an_argument": _HINT,
+}
+DIFFERENT = {
+    SECOND: SINCE_SECOND | SINCE_BOTH,
+    THIRD: SINCE_THIRD | SINCE_BOTH | HINTS | {"test_so_is_one_of_an_effect_a_call_and_a_retry": _HINT},
+    SIXTH: HINTS | {"test_a_foreign_keyword_of_an_effect_a_call_or_a_retry_is_refused": _HINT},
+}
 """For each released build, the tests of what differs on purpose today, and why."""
 STEADIED = {
     "test_the_help_answers_at_once",
@@ -113,6 +123,25 @@ REWORDED = {
     "with all that it made:": "and its descendants:",
 }
 """Pieces of earlier messages and internal names, each with today's wording. Neither is a promise."""
+ADVICE = {
+    **{f'another {name}"': f'value for {name}"' for name in ("cents", "seconds")},
+    'match="effectlog resolve"': 'match="record the outcome"',
+    "every attempt sees that again;\\nmake a new run, with another key": "Nothing was applied",
+    "make a new run, with another key, for what is left to do": "so finish the rest by hand",
+    "contract       stripe/v1: a repeat gets": "destination    stripe/v1: a repeated request gets",
+    "dismisses the dead letter": "can then finish this run",
+    r"completed effects are not sent again.\n": "which skips completed effects",
+    "not sent again, but 1 effect is in doubt and may be resent: see 'effectlog doubts' first": "mail:A-1",
+    "'effectlog doubts' first": "mail:A-1",
+    "effect is in doubt and may be": "Check at the destination whether",
+    '"wire:A waits': "\"'wire:A' waits",
+    "No live worker knows the task page.greet": "No worker knows it",
+    "It is due in 10 min": "Due in 10 min",
+    '"write every="': '"it has .*every="',
+    "write queue='mail'": "it has .*queue=",
+    '"queue", "queue_name", "fair_key"': '"queue", "fair_key"',
+}
+"""The same for the messages that give advice."""
 MENDED = {
     "assert ours() == before": "assert ours() <= before",
     "AsyncClient(timeout=0.15,": "AsyncClient(timeout=httpx.Timeout(0.15, connect=3),",
@@ -122,7 +151,7 @@ MENDED = {
 }
 """Flaws of the earlier tests: a thread of another test may end meanwhile, a busy loop connects late, and the
 metrics name the effects of other tests, some of which have "secret" in their names."""
-REPLACED = {SECOND: REWORDED | MENDED, THIRD: REWORDED | MENDED, SIXTH: {}}
+REPLACED = {SECOND: REWORDED | ADVICE | MENDED, THIRD: REWORDED | ADVICE | MENDED, SIXTH: ADVICE}
 """For each released build, the pieces of its tests that are replaced before they run."""
 ALWAYS_RUN = {SIXTH: ["tests/_core/effects/test_replay.py"]}
 """A new release has no changed test yet, and pytest must not get an empty list."""

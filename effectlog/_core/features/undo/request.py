@@ -22,10 +22,7 @@ from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredSummary
-from effectlog.store.rules.undo import (
-    child_key,
-    is_child,
-)
+from effectlog.store.rules.undo import child_key, is_child
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 1.0
 """Seconds between checks whether a cancelled attempt has ended."""

@@ -237,7 +237,7 @@ async def test_an_error_that_the_hold_hides_is_logged(
     task = durable_task(name=f"fails in a {way}")(in_a_pool if way == "pool" else in_a_task_group)
     async with log.worker():
         run = await log.enqueue(task)
-        await until(lambda: "the run waits for the answer" in caplog.text)
+        await until(lambda: "waits for an approval, so run" in caplog.text)
     (line,) = (one for one in caplog.records if "a mistake beside the payment" in one.getMessage())
     assert (line.name, line.levelname, line.run_id) == ("effectlog", "WARNING", run.id)
     assert ((await run.record()).state, requests()) == ("held", {})
@@ -258,7 +258,7 @@ async def test_the_hold_itself_is_not_logged_as_an_error(
 
     async with log.worker():
         await log.enqueue(is_held)
-        await until(lambda: "the run waits for the answer" in caplog.text)
+        await until(lambda: "waits for an approval, so run" in caplog.text)
     assert "Traceback" not in caplog.text
 
 

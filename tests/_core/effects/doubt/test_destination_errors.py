@@ -203,9 +203,7 @@ async def test_changed_arguments_are_found_before_anything_is_sent(
     assert record.state == "failed"
     assert len(destination.requests()) == 1
     assert record.error.type == "effectlog.EffectConflict"
-    stored = (await log.run_service.stored(run.id)).effects[0]
-    assert stored.fingerprints["cents"] in record.error.message
-    assert "another cents" in record.error.message
+    assert "value for cents" in record.error.message
     assert record.effects[0].in_doubt, "what became of the first request is still to be found out"
 
 

@@ -149,7 +149,7 @@ async def test_a_doubt_past_the_send_horizon_is_held_and_not_resent(
     record = await play(path, until, later)
     assert record.state == "held"
     assert len(sent) == record.effects[0].requests == 1
-    assert "send horizon" in record.attempts[-1].error.message
+    assert "may have forgotten the key" in record.attempts[-1].error.message
 
 
 def right_after(clock: MovableClock) -> None:

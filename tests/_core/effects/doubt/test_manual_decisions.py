@@ -51,7 +51,7 @@ async def charges(order: str) -> str:
 async def _held(log: EffectLog, order: str) -> str:
     sent.clear()
     run = await log.enqueue(charges, order)
-    with pytest.raises(RunHeld, match="effectlog resolve"):
+    with pytest.raises(RunHeld, match="record the outcome"):
         await run.result(10)
     return run.id
 

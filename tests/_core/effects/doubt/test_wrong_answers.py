@@ -109,7 +109,7 @@ async def test_a_worker_opens_the_doubt_again_and_takes_the_right_answer(
         await _answer_without_the_code(log, run, key, wrong)
         why = await _held(run)
         assert f"effect '{key}': ops answered with what " in why
-        assert f"'effectlog resolve {run.id} {key} --applied JSON --by YOU'" in why
+        assert "resolve the effect again" in why
         (doubt,) = await log.list_doubts()
         assert (doubt.effect.key, doubt.effect.in_doubt, doubt.state) == (key, True, RunState.HELD)
         assert doubt.effect.error is not None
@@ -135,7 +135,7 @@ async def test_log_run_raises_run_held_with_advice_after_a_wrongly_typed_answer(
         await script()
     run = await log.find_run(pays, "a")
     await _answer_without_the_code(log, run, "charge", 4711)
-    with pytest.raises(RunHeld, match="'effectlog resolve") as held:
+    with pytest.raises(RunHeld, match="record the outcome") as held:
         await script()
     assert "effect 'charge': ops answered with what " in held.value.__notes__[0]
     await log.resolve(run.id, "charge", Applied("ch_1"), by="ann")

@@ -111,7 +111,7 @@ async def test_a_payment_waits_for_its_answer_and_is_then_made_once(log: EffectL
         assert question.text == 'Pay "2000" cents to "DE1"?'
         assert question.not_shown == ("invoice",)
         assert sent == []
-        with pytest.raises(RunHeld, match="payout:7 waits for an approval") as held:
+        with pytest.raises(RunHeld, match="'payout:7' waits for an approval") as held:
             await run.result()
         assert held.value.effect_keys == ["payout:7"]
         assert is_hidden("payout:7", held.value)

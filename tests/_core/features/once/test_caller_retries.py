@@ -354,7 +354,7 @@ async def test_a_failure_is_a_warning_for_a_caller_and_an_error_in_a_worker(
     await fail(order, DOWN())
     async with log.worker(tasks=[order]):
         await fail((await log.enqueue(order.with_options(idempotency_key="other"))).result, DOWN())
-    levels = [one.levelno for one in caplog.records if "until it is called again" in one.message]
+    levels = [one.levelno for one in caplog.records if "is a dead letter" in one.message]
     assert levels == [logging.WARNING, logging.ERROR]
 
 
@@ -376,16 +376,15 @@ async def test_without_the_option_a_stored_failure_names_its_cures(
     assert "is a replay" not in notes(await fail(lambda: call(log, task), error()))
     note = notes(await fail(lambda: call(log, task))).rpartition("This error is a replay")
     assert note[1]
-    assert ("'effectlog retry'" in note[2], 'retry="caller"' in note[2]) == (curable, curable)
-    assert caplog.text.count("only raises its stored error") == curable
+    assert caplog.text.count('without retry="caller" a call sends nothing') == curable
     assert sent == ["mail"]
 
 
-async def test_no_cure_is_named_after_the_handler_of_earlier_code(log: EffectLog) -> None:
+async def test_a_caution_precedes_the_cure_after_the_handler_of_earlier_code(log: EffectLog) -> None:
     earlier = task_of(mail, retry=Retry(max_attempts=1), on_dead=refund)
     await fail(earlier, DOWN())
     note = notes(await fail(task_of(mail, retry=None, aliases=earlier.spec.name)))
-    assert ("is a replay" in note, "To try again" in note) == (True, False)
+    assert ("is a replay" in note, "leave this run as it is" in note) == (True, True)
 
 
 @pytest.mark.parametrize("keyed", [True, False])

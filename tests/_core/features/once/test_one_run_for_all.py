@@ -149,9 +149,9 @@ def test_a_forgotten_key_is_pointed_out() -> None:
 
 async def test_other_arguments_under_the_key_are_refused_and_leave_no_record(log: EffectLog) -> None:
     await refund.once("refund:A", "A")
-    with pytest.raises(IdempotencyConflict, match="another cents"):
+    with pytest.raises(IdempotencyConflict, match="value for cents"):
         await refund.once("refund:A", "A", 900)
-    with pytest.raises(RunFailed, match=r"IdempotencyConflict.*another cents") as failed:
+    with pytest.raises(RunFailed, match=r"IdempotencyConflict.*value for cents") as failed:
         await log.run(conversation, "A", 900)
     assert (await (await log.get_run(failed.value.run_id)).record()).marks == ()
     assert sent == ["A"]
@@ -202,7 +202,7 @@ async def test_a_replay_with_other_arguments_is_refused_even_after_a_purge(log: 
         await reached(run, "waiting")
         await log.purge(0)
         await run.send("go", True, by="test")
-        with pytest.raises(RunFailed, match="another cents"):
+        with pytest.raises(RunFailed, match="value for cents"):
             await run.result(20)
 
 
@@ -279,7 +279,7 @@ async def test_callers_wait_without_a_slot_while_the_run_is_held(log: EffectLog)
 
 
 async def test_a_script_hears_of_the_question_and_goes_on_without_a_worker(log: EffectLog) -> None:
-    with pytest.raises(RunHeld, match="wire:A waits for an approval") as held:
+    with pytest.raises(RunHeld, match="'wire:A' waits for an approval") as held:
         await agent.once("chat", "A")
     await log.approve(held.value.run_id, "wire:A", by="ann")
     assert await agent.once("chat", "A") == "wired"

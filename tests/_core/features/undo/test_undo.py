@@ -142,7 +142,7 @@ async def test_a_worker_undoes_the_completed_effects_the_last_first(log: EffectL
 async def test_a_script_undoes_before_it_raises_and_never_again(log: EffectLog) -> None:
     trouble["car"] = RefusedError("sold out")
     for _ in range(2):
-        with pytest.raises(RunFailed, match="sold out; it is undone") as raised:
+        with pytest.raises(RunFailed, match=r"sold out\. It is undone") as raised:
             await trip.once("me")
         assert raised.value.undone
         assert done == BOTH_UNDONE
@@ -163,7 +163,7 @@ async def test_a_run_joined_by_once_is_undone_without_a_worker(log: EffectLog) -
 async def test_a_caller_of_once_waits_for_an_undo_that_takes_a_while(log: EffectLog, by: str) -> None:
     @durable_task(name="undo.patient agent")
     async def agent() -> list[str]:
-        with pytest.raises(RunFailed, match="it is undone"):
+        with pytest.raises(RunFailed, match="It is undone"):
             await trip.once("me")
         return list(done)
 
@@ -192,7 +192,7 @@ async def test_a_caller_that_leaves_once_does_not_overtake_the_undo(
     log: EffectLog, by: str, leaves_by: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def call() -> None:
-        with pytest.raises(RunFailed, match="it is undone"):
+        with pytest.raises(RunFailed, match="It is undone"):
             await trip.once("me")
 
     @durable_task(name="undo.hasty agent", retry=ONE_TRY)
@@ -243,7 +243,7 @@ async def test_a_sync_undo_needs_no_thread_of_the_pool_that_its_callers_fill(log
         await asyncio.to_thread(pays_and_fails.once, "me")
 
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
-    with pytest.raises(RunFailed, match="it is undone"):
+    with pytest.raises(RunFailed, match="It is undone"):
         await log.run(fills)
     assert done == ["refund 100 of ch_100"]
 
@@ -257,7 +257,7 @@ async def test_what_the_body_has_undone_itself_is_not_undone_again(log: EffectLo
 
 
 async def test_what_the_body_has_undone_in_part_is_a_question(log: EffectLog) -> None:
-    with pytest.raises(RunFailed, match="undo needs a person"):
+    with pytest.raises(RunFailed, match="Its undo has begun"):
         await log.run(pays_and_fails, 30)
     assert done == ["refund 30 of ch_100", "refund 80 of ch_80"]
     (question,) = await log.list_questions()
@@ -276,7 +276,7 @@ async def test_a_clean_up_before_the_effect_completed_is_a_question(log: EffectL
         raise RefusedError
 
     trouble["hotel"] = TimeoutError()
-    with pytest.raises(RunFailed, match="undo needs a person"):
+    with pytest.raises(RunFailed, match="Its undo has begun"):
         await log.run(cleans_up)
     assert done == ["undo hotel", "hotel"]
     (question,) = await log.list_questions()
@@ -383,7 +383,7 @@ async def test_a_person_undoes_a_run_once_and_it_is_over(log: EffectLog) -> None
     children = await asyncio.gather(*(run.undo(by="ann") for _ in range(3)))
     assert len(set(children)) == 1
     assert sum(child.created for child in children) == 1
-    with pytest.raises(ActionRefused, match="enqueue it anew, under another key"):
+    with pytest.raises(ActionRefused, match="its undo has begun"):
         await run.retry(force=True)
     assert await log.retry_runs(task=plain_trip) == []
     async with log.worker():
@@ -515,7 +515,7 @@ async def test_a_run_goes_on_if_one_of_its_doubts_was_applied(log: EffectLog) ->
 async def test_a_request_for_undo_names_the_doubts(log: EffectLog, happened: bool) -> None:
     trouble["hotel"] = ConnectionResetError() if happened else TimeoutError()
     run = await failed(log, plain_trip)
-    with pytest.raises(ActionRefused, match=r"'book:hotel' is in doubt.*effectlog resolve"):
+    with pytest.raises(ActionRefused, match=r"'book:hotel' is in doubt.*effectlog show"):
         await run.undo(by="ann")
     assert (await run.record()).marks == ()
     await log.resolve(run.id, "book:hotel", Applied(Booking("HOTEL")) if happened else NotApplied(), by="ann")
@@ -534,7 +534,7 @@ async def test_an_undo_that_keeps_failing_is_a_dead_letter_whose_retry_goes_on(l
     record = await child.record()
     assert (record.state, len(record.attempts), done) == ("failed", 3, ["flight", "hotel"])
     assert await log.purge(0) == 0  # A person may still retry the undo.
-    with pytest.raises(RunFailed, match="undo needs a person: its run is failed") as raised:
+    with pytest.raises(RunFailed, match="Its undo has begun") as raised:
         await trip.once("me")
     assert not raised.value.undone
 

@@ -99,7 +99,7 @@ async def test_an_idle_worker_sees_it_at_once(store_url: str) -> None:
 async def test_a_key_with_other_arguments_is_a_conflict_and_stores_nothing(store_url: str) -> None:
     async with EffectLog(store_url) as log:
         await log.enqueue(KEYED, "a")
-        with pytest.raises(IdempotencyConflict, match="another name"):
+        with pytest.raises(IdempotencyConflict, match="value for name"):
             async with AWAITED[kind(store_url)][0](store_url) as transaction:
                 await log.within(transaction).enqueue(KEYED, "b")
         assert len(await log.list_runs()) == 1
