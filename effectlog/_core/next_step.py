@@ -170,7 +170,7 @@ def _to_check(now: Situation) -> list[EffectRow]:
 
 
 def _settles_safely(effect: EffectRow) -> bool:
-    """That holds at any later time too, because a resend is held once the destination forgets the key."""
+    """Whether an attempt would, at any time: a resend is held once the destination has forgotten the key."""
     with suppress(DecodingError):
         if effect.policy is Policy.RESEND and (contract := stored_contract(effect)) is not None:
             # A refusal that has left the doubt open would do so again.
@@ -270,15 +270,14 @@ def _with_caution(now: Situation, step: Step) -> Step:
 def _resume(now: Situation) -> Step:
     row, doubts = now.run.row, _safe_doubts(now)
     if row.needs_call:
-        return Step(
-            Need.CALL, f"{doubts}Call the task again with the same key, because only a call resumes it"
-        )
+        words = "Call the task again with the same key, because only a call resumes it"
+        return Step(Need.CALL, doubts + words)
     if row.task == OUTBOX:
         return Step(Need.WORKER, f"{doubts}Start 'manage.py effectlog_worker'")
-    has_call = (
-        now.was_called and now.run.idempotency_key and not (row.state.settled or handles_failure(now.run))
-    )
-    start = "Call the task again with the same key and arguments, or start" if has_call else "Start"
+    # No call notices that a question has expired, and an undo has no call of its own.
+    by_worker = row.state is RunState.HELD or handles_failure(now.run) or not now.run.idempotency_key
+    call = now.was_called and not by_worker
+    start = "Call the task again with the same key and arguments, or start" if call else "Start"
     first = f"In any case, a renamed task first needs aliases={[row.task.removeprefix(PREFIX)]}"
     arguments = ["MODULE", *(("--queue", now.queue) if now.queue else ())]
     return Step(Need.WORKER, f"{doubts}{start} a worker that imports the task", "worker", arguments, first)

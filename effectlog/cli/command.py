@@ -109,8 +109,9 @@ class Invocation:
 
     def advise(self, run_id: str) -> None:
         """Print the next step of a run that the command has changed, if it needs one."""
-        if not self.as_json and (step := self.read(lambda log: step_of(log.run_service, run_id))).need:
-            echo(one_line(step.line(self.pasteable_store())), err=True)
+        with suppress(EffectLogError):  # The change is stored, so the command has succeeded.
+            if not self.as_json and (step := self.read(lambda log: step_of(log.run_service, run_id))).need:
+                echo(one_line(step.line(self.pasteable_store())), err=True)
 
     def show(self, look: Callable[[EffectLog], Awaitable[View]], *, watch: bool = False) -> None:
         """Print the view that ``look`` returns. With ``watch``, repeat until the view is final or Ctrl-C."""

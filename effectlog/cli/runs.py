@@ -107,7 +107,7 @@ def runs(cli: Invocation, filters: RunFilters, limit: int, before: str | None, w
             return View(text, text)
         notes = await notes_about(service, found, short_id)
         rows = [_row(listed, notes) for listed in found]
-        steps = await steps_of(service, notes.stopped(found))
+        steps = await steps_of(service, [] if watch else notes.stopped(found))
         remarks = [*map(one_line, by_need(steps, cli.pasteable_store(), short_id))]
         remarks += [_next_page(limit, found[-1].row.id)] if len(found) == limit else []
         return View(table(_COLUMNS, rows) if rows else "no runs", (found, notes), remark="\n".join(remarks))

@@ -146,8 +146,8 @@ def erase(  # noqa: C901
 ) -> None:
     """Delete chosen runs and their descendants at any age, and keep their keys.
 
-    This forgets a customer, or dismisses a dead letter. A run that a purge would keep is skipped, and the
-    command exits with status 1. If the command is interrupted, repeat it.
+    This forgets a customer, or dismisses a dead letter whose order is over. A run that a purge would keep is
+    skipped, and the command exits with status 1. If the command is interrupted, repeat it.
     """
     if bool(run_ids) + bool(correlation) + (run.key is not None) != 1:
         raise click.UsageError("give either RUN… or --correlation ID or --key K")

@@ -124,3 +124,23 @@ async def test_retry_all_names_the_doubts_and_spares_a_run_that_another_has_repl
     assert "A retry may send 1 effect in doubt again" in form
     await client.post(path, data={"counted_at": re.search(r'"counted_at" value="(.*?)"', form)[1]})
     assert [run.idempotency_key for run in await log.list_runs(state="failed")] == ["send:1"]
+
+
+@durable_task(key="inner")
+def inner() -> None:
+    charge("<b>")
+    pay(True)
+
+
+@durable_task
+def outer() -> None:
+    inner()
+
+
+async def test_the_step_shows_no_key_of_a_run_that_the_visitor_may_not_see(log, desk) -> None:
+    with pytest.raises(RunFailed) as failed:
+        await log.run(outer)
+    path = f"/runs/{failed.value.run_id}"
+    assert "charge:&lt;b&gt;" in (await desk().get(path)).text
+    text = (await desk(lambda _request, _action, task: task == outer.spec.name and "bob").get(path)).text
+    assert ("Half done" in text, "charge:" in text) == (True, False)
