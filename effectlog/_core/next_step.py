@@ -276,8 +276,8 @@ def _resume(now: Situation) -> Step:
         return Step(Need.WORKER, f"{doubts}Start 'manage.py effectlog_worker'")
     # No call notices that a question has expired, and an undo has no call of its own.
     by_worker = row.state is RunState.HELD or handles_failure(now.run) or not now.run.idempotency_key
-    call = now.was_called and not by_worker
-    start = "Call the task again with the same key and arguments, or start" if call else "Start"
+    call = "Call the task again with the same key and arguments, or start"
+    start = call if now.was_called and not by_worker else "Start"
     first = f"In any case, a renamed task first needs aliases={[row.task.removeprefix(PREFIX)]}"
     arguments = ["MODULE", *(("--queue", now.queue) if now.queue else ())]
     return Step(Need.WORKER, f"{doubts}{start} a worker that imports the task", "worker", arguments, first)

@@ -178,7 +178,8 @@ def retry(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters, force:
         since = cli.write(lambda log: _aftermath(log.run_service, run_ids, filters))
     if since is not None:
         confirm(since, "Retry all the same?")
-    if done := _apply_to_runs(cli, partial(_retry, force=force), "retried", run_ids, filters):
+    done = _apply_to_runs(cli, partial(_retry, force=force), "retried", run_ids, filters)
+    if len(done) == 1 or run_ids:
         cli.advise(done[-1])
 
 

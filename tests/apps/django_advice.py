@@ -69,7 +69,7 @@ def test_a_refused_mail_of_the_outbox_is_an_incident_and_is_sent_after_a_retry(s
 def test_a_mail_whose_answer_was_lost_arrives_once(server, caplog):  # noqa: F811
     mail("lost@example.com")
     assert work() == ["held"]
-    assert "raised smtplib.SMTPServerDisconnected, so run" in caplog.messages[-1]
+    assert "raised smtplib.SMTPServerDisconnected and is in doubt, so run" in caplog.messages[-1]
     shown = follow("show", caplog.messages[-1])
     then = follow("resolve", shown, ("JSON", "1"), ("NUMBER", "1"), ("YOU", "ann"))
     assert "Start 'manage.py effectlog_worker'" in then

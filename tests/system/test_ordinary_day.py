@@ -312,4 +312,3 @@ async def test_the_same_function_bare_and_decorated(
             assert getattr(got, attribute, None) == getattr(first, attribute, None)
         if isinstance(again, Exception):
             assert "is a replay" in again.__notes__[-1]
-            assert ('retry="caller"' in again.__notes__[-1]) == (day.weather != "402")

@@ -104,7 +104,7 @@ def books_again(room: int) -> None:
 def test_a_cancellation_just_before_a_booking_is_not_taken_for_its_undo() -> None:
     with EffectLog(":memory:") as log:
         for room in range(10):
-            with pytest.raises(RunFailed, match="it is undone"):
+            with pytest.raises(RunFailed, match="It is undone"):
                 log.sync.run(books_again, room)
     assert booked == set()
 
@@ -117,7 +117,7 @@ def test_a_frozen_wall_clock_is_obeyed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_a_key_in_windows_quotes_is_one_word(monkeypatch: pytest.MonkeyPatch) -> None:
     command = "effectlog resolve 01a " + printable._windows_word("mail Ann's bank") + " --by YOU"
-    assert status._COMMAND.findall(f"run '{command}' now") == [command]
+    assert status.COMMAND.findall(f"run '{command}' now") == [command]
     monkeypatch.setattr(user_warnings, "show_effect_keys", False)
     assert user_warnings.without_keys(command) == "effectlog resolve 01a (hidden) --by YOU"
 

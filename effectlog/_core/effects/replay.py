@@ -77,7 +77,7 @@ def _check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
             f"{', '.join(names)}, so {call.spec.name} was not called again. If both calls are one operation, "
             "list the arguments that may differ in the effect's ignore=. If not, add the differing values to "
             "its key. The recorded call keeps its record if the effect is a module-level function whose key "
-            "is a template over plain arguments, without ignore=; otherwise change the key only for new runs",
+            "is a template over plain arguments, without ignore=; or else change the key for new runs alone",
             run_id=effect.run_id,
             effect_key=call.key,
             parameters=names,

@@ -508,7 +508,6 @@ async def _check_for_worker(log: RunService, run_id: str, line: tuple[str, int])
             return
         own = sorted(name for name in names if not name.startswith(PREFIX))
         others = f"; the live workers know {', '.join(own)}" if own else ""
-        why = "has ignore=" if row.needs_call else f"is known to no live worker{others}"
         step = (await step_of(log, run_id)).line(store_flag(log.engine.store.name))
-        problem = f"result() waits for run {run_id}, whose task {row.task} {why}"
+        problem = f"result() waits for run {run_id}, and no live worker knows its task {row.task}{others}"
         warn(sentences(problem, step), line, run_id=run_id, task=row.task)

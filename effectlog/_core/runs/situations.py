@@ -18,8 +18,7 @@ from effectlog._core.worker.worker_status import order_of, queues_of
 from effectlog.store.rows import StoredRun
 from effectlog.store.rules.undo import handles_failure, is_child
 
-_AT_A_TIME = 25  # Few, because the runs come with their values.
-_DESCENDANTS = 50
+_AT_A_TIME = _DESCENDANTS = 50
 
 
 async def steps_of(log: RunService, run_ids: Iterable[str]) -> dict[str, Step]:
@@ -38,8 +37,8 @@ async def situations(log: RunService, run_ids: Sequence[str]) -> AsyncIterator[S
         some = run_ids[at : at + _AT_A_TIME]
         parents = {one.id for one in await log.engine.read(log.engine.reads.outlines(some)) if one.children}
         for run in await _stored(log, some):
-            has_children = run.row.id in parents
-            yield await (_ended(log, run, has_children) if run.row.state.ended else unfinished(log, run))
+            ended = run.row.state.ended
+            yield await (_ended(log, run, run.row.id in parents) if ended else unfinished(log, run))
 
 
 async def unfinished(log: RunService, run: StoredRun) -> Situation:
@@ -71,7 +70,8 @@ async def _ended(log: RunService, run: StoredRun, has_children: bool) -> Situati
 
 
 async def _stored(log: RunService, run_ids: Sequence[str]) -> list[StoredRun]:
-    return await log.engine.read(log.engine.reads.get_many(run_ids)) if run_ids else []
+    get = getattr(log.engine.store, "get_without_values", log.engine.reads.get_many)
+    return await log.engine.read(get(run_ids)) if run_ids else []
 
 
 async def served_tasks(log: RunService) -> frozenset[str]:

@@ -395,6 +395,27 @@ FROM {schema}.runs WHERE id = ANY($1::text[]);
 SELECT {payload_columns}
 FROM {schema}.runs AS r WHERE id = ANY($1::text[]);
 
+-- name: load_payloads_bare
+-- The three "bare" statements omit the application's values. One byte stands for a value that must exist.
+SELECT id, '0'::bytea, created_at, NULL, scope, idempotency_key, correlation_id, parent_id, event, depth, trace,
+       NULL, NULL, true
+FROM {schema}.runs WHERE id = ANY($1::text[]);
+
+-- name: load_journal_bare
+SELECT run_id, effect_key, name, operation_id, fingerprints, policy, state, version,
+       generation, requests, open_requests, executing, attempt, first_wall, first_boot,
+       first_boot_id, started_at, finished_at, final, CASE WHEN result IS NOT NULL THEN '0'::bytea END,
+       result_error, error_type, error_message, error_traceback, destination, resolved_by, evidence, NULL,
+       late_attempt, NULL
+FROM {schema}.effects WHERE run_id = ANY($1::text[])
+ORDER BY run_id, started_at, effect_key COLLATE pg_catalog."C";
+
+-- name: load_marks_bare
+SELECT run_id, kind, mark_key, CASE WHEN kind IN ('fact', 'signal', 'result', 'doubt') THEN '0'::bytea ELSE value END,
+       at, by, evidence
+FROM {schema}.marks WHERE run_id = ANY($1::text[])
+ORDER BY run_id, at, kind, mark_key COLLATE pg_catalog."C";
+
 -- name: load_marks
 SELECT run_id, kind, mark_key, value, at, by, evidence
 FROM {schema}.marks WHERE run_id = ANY($1::text[])

@@ -30,6 +30,8 @@ from effectlog.store.working_set import KeyRow
 
 T = TypeVar("T")
 R = TypeVar("R", "StoredRun", "StoredSummary")
+_WHOLE = ("load_runs", "load_payloads", "load_attempts", "load_journal", "load_marks")
+_BARE = ("load_runs", "load_payloads_bare", "load_attempts", "load_journal_bare", "load_marks_bare")
 
 
 class SqlReads:
@@ -67,6 +69,9 @@ class SqlReads:
 
     async def get_many(self, run_ids: Sequence[str]) -> list[StoredRun]:
         return await self._snapshot(lambda fetch: load_whole(fetch, run_ids))
+
+    async def get_without_values(self, run_ids: Sequence[str]) -> list[StoredRun]:
+        return await self._snapshot(lambda fetch: load_whole(fetch, run_ids, _BARE))
 
     async def outlines(self, run_ids: Sequence[str]) -> list[RunOutline]:
         async def read(fetch: Fetch) -> list[RunOutline]:
@@ -247,11 +252,10 @@ async def health_counts(fetch: Fetch) -> dict[str, object]:
     }
 
 
-async def load_whole(fetch: Fetch, run_ids: Sequence[str]) -> list[StoredRun]:
+async def load_whole(fetch: Fetch, run_ids: Sequence[str], parts: Sequence[str] = _WHOLE) -> list[StoredRun]:
     """Load runs with their full history, in the order of ``run_ids``. Skip unknown ids."""
     if not run_ids:
         return []
-    parts = ("load_runs", "load_payloads", "load_attempts", "load_journal", "load_marks")
     found = row_mapping.whole_runs(run_ids, *[await fetch(part, list(run_ids)) for part in parts])
     return await _with_awaited(fetch, found)
 

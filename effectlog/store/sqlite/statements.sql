@@ -47,6 +47,27 @@ SELECT id, args, created_at, result, scope, idempotency_key, correlation_id, par
        carried, error_fields, EXISTS (SELECT 1 FROM effectlog_marks WHERE run_id = id)
 FROM effectlog_runs WHERE id IN (SELECT value FROM json_each(?));
 
+-- name: load_payloads_bare
+-- The three "bare" statements omit the application's values. One byte stands for a value that must exist.
+SELECT id, x'30', created_at, NULL, scope, idempotency_key, correlation_id, parent_id, event, depth, trace,
+       NULL, NULL, true
+FROM effectlog_runs WHERE id IN (SELECT value FROM json_each(?));
+
+-- name: load_journal_bare
+SELECT run_id, effect_key, name, operation_id, fingerprints, policy, state, version,
+       generation, requests, open_requests, executing, attempt, first_wall, first_boot,
+       first_boot_id, started_at, finished_at, final, CASE WHEN result IS NOT NULL THEN x'30' END,
+       result_error, error_type, error_message, error_traceback, destination, resolved_by, evidence, NULL,
+       late_attempt, NULL
+FROM effectlog_effects WHERE run_id IN (SELECT value FROM json_each(?))
+ORDER BY run_id, started_at, effect_key;
+
+-- name: load_marks_bare
+SELECT run_id, kind, mark_key, CASE WHEN kind IN ('fact', 'signal', 'result', 'doubt') THEN x'30' ELSE value END,
+       at, by, evidence
+FROM effectlog_marks WHERE run_id IN (SELECT value FROM json_each(?))
+ORDER BY run_id, at, kind, mark_key;
+
 -- name: load_marks
 SELECT run_id, kind, mark_key, value, at, by, evidence
 FROM effectlog_marks WHERE run_id IN (SELECT value FROM json_each(?)) ORDER BY run_id, at, kind, mark_key;

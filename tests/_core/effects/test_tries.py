@@ -83,7 +83,7 @@ async def test_a_doubt_conflicts_with_another_card_even_if_the_body_catches_it(l
 
     times_out("A")
     await fails(log, pay, "A", TimeoutError)
-    with pytest.raises(EffectConflict, match=r"with another 'card'.*effectlog resolve") as caught:
+    with pytest.raises(EffectConflict, match=r"with another 'card'.*resolve that doubt") as caught:
         await pay("B")
     assert (caught.value.effect_key, caught.value.parameters) == ("charge", ["card"])
     assert await pay("A") == "A"

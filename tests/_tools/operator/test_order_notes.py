@@ -205,7 +205,7 @@ async def test_commands_without_the_code_and_the_page_say_it(
             "/runs": [BEHIND, BULK],
             f"/runs/{behind.id}": [BEHIND],
             f"/runs/{left.id}": [BULK],
-            "/workers": [BULK, "fast, default"],
+            "/workers": ["--queue 'bulk mail'", "fast, default"],
         }.items():
             if words.startswith("/"):
                 shown = html.unescape((await page.get(words)).text)

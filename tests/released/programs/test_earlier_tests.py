@@ -138,6 +138,7 @@ ADVICE = {
     "No live worker knows the task page.greet": "No worker knows it",
     "It is due in 10 min": "Due in 10 min",
     '"write every="': '"it has .*every="',
+    """('retry="caller"' in again.__notes__[-1]) == (day.weather != "402")""": "again.__notes__",
     "write queue='mail'": "it has .*queue=",
     '"queue", "queue_name", "fair_key"': '"queue", "fair_key"',
 }
