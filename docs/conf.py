@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 NAVIGATION = {
     "Begin here": "start quickstart http mail existing_code examples when_to_use",
     "Write tasks": "runs once ignored_arguments undo approvals waiting schedules child_runs concurrent_calls transactions values",
-    "Make them safe": "doubt errors between_effects reconcile testing develop limits",
+    "Make them safe": "doubt errors between_effects reconcile testing develop warnings limits",
     "Use it with": "django outbox fastapi idempotency_key flask keep_your_queue agents cron",
     "Operate": (
         "workers stuck command_line web_page priorities rate_limits telemetry deployment code_changes "

@@ -368,7 +368,10 @@ class SlowDown(EffectLogError):
 
 
 class EffectLogWarning(UserWarning):
-    """The category of every warning that effectlog issues."""
+    """The category of effectlog's warnings. ``docs/warnings.md`` explains each by its code."""
+
+    code: str = ""
+    """The warning's name, such as ``"no-key"``. Its text ends with that name in square brackets."""
 
 
 NEVER_RETRIED = (EffectFailed, EffectRejected, RunFailed, RunCancelled, RunPurged)

@@ -20,6 +20,8 @@ import pytest
 from support import lanes, own_tasks, platforms, shared_folders
 from support.postgres_server import postgres_database, postgres_schema, postgres_tables, postgres_url
 
+from effectlog._core.checks import no_key
+
 # One server for the whole run of a process.
 __all__ = ["postgres_database", "postgres_schema", "postgres_tables", "postgres_url"]
 
@@ -87,6 +89,12 @@ def _captured_lines_hold_no_frames(caplog: pytest.LogCaptureFixture) -> Iterator
     caplog.handler.addFilter(without_frames)
     yield
     caplog.handler.removeFilter(without_frames)
+
+
+@pytest.fixture(autouse=True)
+def _no_key_is_judged_afresh() -> None:
+    """Otherwise that warning would depend on the order of the tests that share an effect."""
+    no_key._ever_keyed.clear()
 
 
 def timed(item: pytest.Item) -> bool:

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 
 from msgspec import Struct
 
-from effectlog._base import environment_log
+from effectlog._base import environment_log, user_warnings
 from effectlog._base.contract import Destination
 from effectlog._base.internals.forks import on_fork
 from effectlog._base.internals.threads import withhold_from_new_threads
@@ -240,6 +240,7 @@ def attempt_or_none() -> RunningAttempt | None:
     return here.attempt if isinstance(here, Request) else here
 
 
+user_warnings.is_in_run = attempt_or_none
 carried_names: set[str] = set()
 """The names of the application's variables that each attempt sets from its run."""
 withhold_from_new_threads(

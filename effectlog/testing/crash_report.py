@@ -25,7 +25,7 @@ from effectlog._core.clients.stripe_mocks import HOW_TO_MOCK, is_mocked
 from effectlog._core.clients.stripe_sdk import is_stripe
 from effectlog._core.context import Request
 from effectlog._core.decorators.spec import EffectSpec
-from effectlog._core.effects.divergence import CURES, Divergence
+from effectlog._core.effects.determinism.divergence import CURES, Divergence
 from effectlog._tools.operator.formats import awaited
 from effectlog.errors import EffectConflict
 from effectlog.store.rows import StoredRun
@@ -47,6 +47,8 @@ _OF_THE_RUN = "the run "
 _ANOTHER_WAY = "takes another way"
 _VARYING = re.compile(r"[0-9a-f-]*\d[0-9a-f-]*")
 """Matches the parts of a run's error message that differ between rounds, such as times, ports and ids."""
+_NUMBERS = re.compile(rf"\b{_VARYING.pattern}\b")
+"""The same for a warning, which must keep the digits in an effect's name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +73,7 @@ class CrashResult:
     effects: dict[str, EffectCount]
     problems: tuple[str, ...]
     notices: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +92,11 @@ class CrashReport:
     def notices(self) -> list[str]:
         """Like ``problems``, for each change of a task's way that may be harmless. ``ok`` ignores them."""
         return _distinct((text, result.fault) for result in self.results for text in result.notices)
+
+    @property
+    def warnings(self) -> list[str]:
+        """Like ``problems``, for effectlog's warnings. They aren't issued, and ``ok`` ignores them."""
+        return _distinct(((text, one.fault) for one in self.results for text in one.warnings), _NUMBERS)
 
     @property
     def ok(self) -> bool:
@@ -117,17 +125,21 @@ class CrashReport:
         found += [f"notice: {notice}" for notice in self.notices]
         if any(_ANOTHER_WAY in line for line in found):
             found.append(CURES)
+        found += [f"warning: {warning}" for warning in self.warnings]
         return "\n".join([f"crash matrix of {self.task}", *lines, *found])
 
 
-def _distinct(findings: Iterable[tuple[str, str]]) -> list[str]:
+def _distinct(findings: Iterable[tuple[str, str]], varying: re.Pattern[str] | None = None) -> list[str]:
     """Merge pairs of a text and its round's fault into one line for each finding."""
     rounds: dict[str, list[str]] = {}
     texts: dict[str, str] = {}
     for text, fault in findings:
-        kind = _VARYING.sub("", text) if text.startswith((_OF_THE_RUN, UNDO)) else text
+        kind = (
+            (varying or _VARYING).sub("", text) if varying or text.startswith((_OF_THE_RUN, UNDO)) else text
+        )
         texts.setdefault(kind, text)
-        rounds.setdefault(kind, []).append(fault)
+        if fault not in rounds.setdefault(kind, []):
+            rounds[kind].append(fault)
     return [f"{texts[kind]} [{_where(faults)}]" for kind, faults in rounds.items()]
 
 

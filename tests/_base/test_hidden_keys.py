@@ -4,6 +4,7 @@ import asyncio
 from datetime import UTC, datetime
 
 import pytest
+from support.allowed_warnings import allows
 from support.hidden_keys import is_hidden
 from support.own_log import log
 
@@ -66,6 +67,7 @@ async def makes(mistake: str) -> None:
 
 
 @pytest.mark.parametrize("mistake", MISTAKES)
+@allows("wait-key-reused")
 async def test_the_error_of_a_mistake_hides_its_key(log: EffectLog, mistake: str) -> None:
     with pytest.raises(RunFailed) as failed:
         await log.run(makes, mistake)

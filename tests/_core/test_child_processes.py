@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import multiprocessing
-import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
@@ -94,38 +92,3 @@ async def test_processes_start_where_no_temporary_folder_can_be_written(
 
     async with EffectLog(":memory:") as log:
         assert await log.run(count_elsewhere) == 4
-
-
-SCRIPT = """
-import asyncio
-import joblib
-from effectlog import EffectLog, durable_task, effect
-
-@effect(key="pay")
-def pay() -> str:
-    return "paid"
-
-def work() -> str:
-    return pay()
-
-@durable_task
-def task() -> list[str]:
-    return joblib.Parallel(2)(joblib.delayed(work)() for _ in range(1))
-
-async def main() -> None:
-    async with EffectLog("runs.db") as log:
-        print(await log.run(task))
-
-if __name__ == "__main__":
-    asyncio.run(main())
-"""
-
-
-def test_an_effect_that_is_sent_as_code_gets_one_as_well(tmp_path: Path) -> None:
-    """joblib sends what a script defines without its decorators."""
-    (tmp_path / "script.py").write_text(SCRIPT)
-    done = subprocess.run(
-        [sys.executable, "script.py"], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=True
-    )
-    assert done.stdout == "['paid']\n"
-    assert "effect script.pay is sent to another process as code" in done.stderr

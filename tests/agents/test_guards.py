@@ -1,11 +1,12 @@
 """Danger: a guard in front of effectlog decides otherwise on replay, and a call is sent under a new key."""
 
 import pytest
+from support.allowed_warnings import allows
 from support.hidden_keys import is_hidden
 from support.scripted_agents import AT_ONCE, CURRENT, held, resumed, scripted, twice
 
 from effectlog import EffectLogWarning, current_attempt, durable_task, effect
-from effectlog._core.effects import divergence
+from effectlog._core.effects.determinism import divergence
 from effectlog.agents import tool_call_key
 
 SENT = []
@@ -69,6 +70,7 @@ def guarded(kind, tool, decisions, rules=None):
 
 @pytest.mark.parametrize("tool", [plain, keyed, small, task], ids=lambda tool: tool.__name__)
 @pytest.mark.parametrize(("answer", "sent"), [("approve", ["B", "A"]), ("reject", ["B"])])
+@allows("another-way")
 async def test_a_new_call_in_a_passed_step_needs_approval(kind, log, tool, answer, sent):
     agent = guarded(kind, tool, {(1, "A"): None})
     asked = await held(log, twice)
@@ -79,6 +81,7 @@ async def test_a_new_call_in_a_passed_step_needs_approval(kind, log, tool, answe
     assert (await resumed(log, twice), SENT, agent.requests) == ("done", sent, 3)
 
 
+@allows("another-way")
 async def test_a_harmless_call_needs_none(kind, log):
     guarded(kind, plain, {(1, "A"): None}, {"plain": "resend"})
     await log.run(twice, "help")

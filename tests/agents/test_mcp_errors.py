@@ -3,10 +3,13 @@
 import warnings
 
 import pytest
+from support.allowed_warnings import allows
 from support.scripted_agents import held, resumed, scripted, twice
 
 from effectlog import Applied, NotApplied, effect
 from effectlog.agents import tool_call_key
+
+pytestmark = allows("no-key")
 
 server = pytest.importorskip("mcp.server.mcpserver")
 

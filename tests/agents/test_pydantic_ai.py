@@ -13,6 +13,7 @@ from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
 from pydantic_ai.models.function import FunctionModel
 from pydantic_ai.tools import RunContext, ToolAnnotations
 from pydantic_ai.toolsets import DynamicToolset, FunctionToolset
+from support.allowed_warnings import allows
 from support.scripted_agents import CURRENT, Scripted, scripted, talk, twice
 
 from effectlog import RunFailed, RunHeld, current_attempt, effect
@@ -135,6 +136,7 @@ async def test_a_dynamic_toolsets_tools_are_recorded(log):
 
 
 @pytest.mark.parametrize(("rule", "records"), [("hold", 3), ("unrecorded", 5)])
+@allows("agent-in-tool")
 async def test_a_tool_may_run_another_agent(log, rule, records):
     paid = []
 

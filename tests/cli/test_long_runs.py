@@ -6,6 +6,7 @@ import re
 from contextlib import suppress
 
 from click.testing import CliRunner
+from support.allowed_warnings import allows
 from support.terminal import Terminal
 
 from effectlog import durable_task, effect
@@ -33,6 +34,7 @@ def long_run(size: int) -> str:
     return "x" * size
 
 
+@allows("caught-doubt")
 async def test_a_long_run_is_summed_up_and_whole_on_demand(terminal: Terminal) -> None:
     async with terminal.log() as log, log.worker(tasks=[long_run]):
         run = await log.enqueue(long_run, 900_000)

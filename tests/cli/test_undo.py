@@ -7,12 +7,15 @@ import contextlib
 
 import httpx
 import pytest
+from support.allowed_warnings import allows
 from support.on_each_store import reached
 
 from effectlog import EffectLog, Retry, RunFailed, durable_task, effect, sleep
 from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.ui import asgi
+
+pytestmark = allows("no-key")
 
 undone: list[str] = []
 lost: set[str] = set()
@@ -116,6 +119,7 @@ async def test_a_doubt_is_named_and_a_late_success_is_shown(terminal) -> None:
 
 
 @pytest.mark.parametrize("reported", [True, False])
+@allows("final-after-doubt")
 async def test_a_request_before_a_final_error_is_undone_if_reported_and_else_named(
     terminal, reported
 ) -> None:

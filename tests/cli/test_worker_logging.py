@@ -65,7 +65,7 @@ def served(terminal: Any, *options: str, setup: str = "", **environment: str) ->
 def test_json_is_one_object_a_line_and_says_where_each_belongs(terminal: Any) -> None:
     lines = [json.loads(line) for line in served(terminal, "--log-format", "json", "--log-level", "debug")]
     keys = {"time", "level", "logger", "message", "run", "task", "attempt", "exception"}
-    keys |= {"effect_key", "idempotency_key", "correlation_id", "trace_id", "span_id"}
+    keys |= {"effect_key", "idempotency_key", "correlation_id", "trace_id", "span_id", "code"}
     assert all(line.keys() == keys for line in lines)
 
     charging, *more = [line for line in lines if line["message"] == "charging"]
@@ -86,7 +86,15 @@ def test_json_is_one_object_a_line_and_says_where_each_belongs(terminal: Any) ->
     # Each attempt uses the key twice, which is warned of: by the log, and by nothing else.
     repeated = [line for line in lines if "was used again" in line["message"]]
     assert [(line["logger"], line["attempt"]) for line in repeated] == [("effectlog", 1), ("effectlog", 2)]
+    assert [line["code"] for line in lines if line["code"]] == ["key-reused"] * 2
     assert sum("said while it was imported" in line["message"] for line in lines) == 1
+
+
+@pytest.mark.parametrize(("action", "count"), [("ignore", 0), ("error", 2)])
+def test_the_worker_obeys_a_filter_for_one_code(terminal: Any, action: str, count: int) -> None:
+    lines = served(terminal, setup=rf"warnings.filterwarnings('{action}', r'.*\[key-reused\]$')")
+    assert sum("[key-reused]" in line for line in lines) == count
+    assert any("ValueError" in line and "is a dead letter" in line for line in lines)
 
 
 def test_text_shows_the_applications_lines_from_a_level_on(terminal: Any) -> None:

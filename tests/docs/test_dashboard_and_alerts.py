@@ -20,6 +20,9 @@ from effectlog.destinations import STRIPE
 pytest.importorskip("prometheus_client")
 
 from prometheus_client.parser import text_string_to_metric_families
+from support.allowed_warnings import allows
+
+pytestmark = allows("no-key")
 
 DOCS = Path(__file__).parents[2] / "docs"
 OF_PROMETHEUS = {"job", "instance", "le"}

@@ -58,12 +58,11 @@ def test_a_quit_under_pytest_ends_the_tests(python, tmp_path):
     assert (done.stdout.count("(Pdb)"), done.returncode) == (1, pytest.ExitCode.INTERRUPTED)
 
 
-def test_a_break_that_pdb_misses_is_warned_of_at_the_task(python):
+def test_pdbs_break_misses_a_task(python):
     line = SHOP.splitlines().index('    print("charging", cents)') + 1
     done = python("-m", "pdb", *PAY, typed=f"break {line}\ncontinue\n")
     assert "charging 1200" in done.stdout
-    assert re.search(r"shop\.py:\d+: EffectLogWarning: .*write breakpoint\(\)", done.stderr)
-    assert python("-m", "pdb", "shop.py", "A-2", "2", typed="continue\n").stderr == ""
+    assert '-> print("charging"' not in done.stdout
 
 
 def test_no_command_advises_freeing_the_key_of_a_paid_order(python, tmp_path):

@@ -12,6 +12,7 @@ import click
 import httpx
 import pytest
 from cryptography.fernet import Fernet
+from support.allowed_warnings import allows
 from support.markers import KEYS, marker, plant, scan
 from support.on_each_store import reached, store
 from support.own_tasks import own_schedules
@@ -22,6 +23,8 @@ from support.terminal import Terminal
 from effectlog import CodecUnavailable, EffectLog, EffectLogError, IdempotencyConflict, JsonCodec
 from effectlog.cli.main import COMMANDS, command_line
 from effectlog.ui import asgi
+
+pytestmark = allows("no-key")
 
 __all__ = ["own_schedules", "store"]
 

@@ -22,7 +22,7 @@ CORE = """
     store/test_*.py store/sql store/sqlite store/rules/test_*.py store/rules/exploration/test_invariants.py
     _base/test_retry.py _tools/reconcile/test_outages.py _tools/reconcile/test_stale_plans.py
     _core/effects/test_*.py _core/effects/beside _core/effects/doubt _core/features/once _core/features/undo
-    _core/effects/waits/test_facts.py _core/effects/waits/test_signals.py
+    _core/effects/determinism _core/effects/waits/test_facts.py _core/effects/waits/test_signals.py
     _core/attempt/test_cancellation_and_timeouts.py _core/runs/test_cancel.py
     _core/worker/test_attempt_outcomes.py _core/worker/test_claim_with_enqueue.py
     _core/worker/test_concurrency.py _core/worker/test_crash_budget.py _core/worker/test_lease_renewal.py
@@ -48,7 +48,7 @@ NEEDED_IN = {
         _core/features/approvals/test_changed_calls.py _core/features/approvals/test_open_questions.py
         _core/keys _core/runs/test_on_dead.py _core/runs/test_search.py _core/runs/within _core/telemetry
         _core/test_child_processes.py _core/effects/test_codec_outage.py system/test_ordinary_day.py
-        _core/attempt/test_sessions.py _core/runs/test_live_errors.py
+        _core/checks/test_sessions.py _core/checks/test_written_arguments.py _core/runs/test_live_errors.py
         system/test_frozen_time.py
     """,
     "history": "released/programs released/migrations",
@@ -61,6 +61,7 @@ POSTGRES_CASE = re.compile(r"\bpostgres(ql)?\b")
 SAMPLED_ON_POSTGRES = """
     cli ui web _tools system/test_ordinary_day.py _core/attempt _core/clients _core/decorators _core/keys
     _core/effects/test_*.py _core/effects/beside _core/effects/doubt _core/effects/waits _core/features
+    _core/effects/determinism
 """
 """These test code that is the same for both stores. The gate runs a fifth of their cases on PostgreSQL."""
 NEEDS = {"postgres", "framework", "browser", "history", "slow", "long", "nightly", "timed", "paced"}

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from support import ROOT
+from support.allowed_warnings import allows
 from support.polling import eventually
 
 from effectlog import (
@@ -26,6 +27,8 @@ from effectlog import (
 )
 from effectlog._core.telemetry.meters import GAUGES
 from effectlog.store import commands as c
+
+pytestmark = allows("no-key")
 
 if TYPE_CHECKING:
     from support.telemetry_seen import Seen

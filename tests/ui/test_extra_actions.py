@@ -7,6 +7,7 @@ from html import unescape
 
 import httpx
 import pytest
+from support.allowed_warnings import allows
 from support.on_each_store import reached
 from support.page_shop import greet
 from support.paused_bank import BANK, NAME, goes_down, parked, pays
@@ -16,7 +17,7 @@ from support.terminal import Terminal
 from effectlog import ConfigurationError, Retry, RunFailed, RunPurged, current_log, durable_task, effect
 from effectlog.ui import asgi
 
-pytestmark = pytest.mark.asyncio(loop_scope="session")
+pytestmark = [pytest.mark.asyncio(loop_scope="session"), allows("no-key")]
 BOTH = ("erase", "pause_destination")
 
 

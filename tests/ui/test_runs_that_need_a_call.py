@@ -15,10 +15,10 @@ from support.polling import eventually
 from support.providers import providers
 from support.terminal import Terminal
 
-from effectlog import EffectLog, RunHeld, RunPurged
+from effectlog import EffectLog, EffectLogWarning, RunHeld, RunPurged
+from effectlog._core.checks import no_worker
 from effectlog._core.decorators.registry import Definition
 from effectlog._core.decorators.task import Task, _checked_spec
-from effectlog._core.runs import run as run_module
 from effectlog._tools.doctor.new_code import compare
 from effectlog.store.protocol import RunFilter
 
@@ -63,9 +63,7 @@ async def test_after_a_decline_everything_advises_the_next_call(log, desk, termi
     assert_advises_a_call(terminal("retry", "--task", pay.spec.name))
 
 
-async def test_after_a_decision_everything_advises_the_next_call(
-    log, desk, terminal, providers, monkeypatch, caplog
-):
+async def test_after_a_decision_everything_advises_the_next_call(log, desk, terminal, providers, monkeypatch):
     pay = lending(charging(in_doubt="hold"))
     times_out("A")
     with pytest.raises(RunHeld) as held:
@@ -80,9 +78,10 @@ async def test_after_a_decision_everything_advises_the_next_call(
     found = await service.engine.read(compare(service.engine.store, (), service.codec))
     assert (found.compared, found.problems) == (1, [])
 
-    monkeypatch.setattr(run_module, "AFTER", 0)
-    waiting = asyncio.create_task((await log.get_run(run_id)).result())
-    await eventually(lambda: "because only a call resumes it" in caplog.text)
+    monkeypatch.setattr(no_worker, "AFTER", 0)
+    with pytest.warns(EffectLogWarning, match="because only a call resumes it") as caught:  # noqa: PT031
+        waiting = asyncio.create_task((await log.get_run(run_id)).result())
+        await eventually(lambda: len(caught))
     assert await pay("B") == await waiting == "B"
 
 

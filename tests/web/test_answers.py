@@ -11,6 +11,7 @@ import httpx
 import pytest
 from fastapi import FastAPI, Header
 from pydantic import BaseModel
+from support.allowed_warnings import allows
 from support.failing_store import FailingStore
 from support.on_each_store import reached, store
 from support.polling import eventually
@@ -32,6 +33,8 @@ from effectlog import (
 )
 from effectlog._core.runs import request_deadline
 from effectlog.web import IdempotencyKey, answer_errors
+
+pytestmark = allows("no-key")
 
 __all__ = ["store"]
 on_sqlite = pytest.mark.parametrize("store", ["sqlite"], indirect=True)

@@ -8,12 +8,15 @@ from typing import Annotated, Any
 import httpx
 import pytest
 from fastapi import FastAPI, Request, Response
+from support.allowed_warnings import allows
 from support.on_each_store import store
 
 from effectlog import EffectLog, EncodingError, NotApplied, Retry, durable_task, effect
 from effectlog._core.runs import request_deadline
 from effectlog.web import IdempotencyKey, answer_errors
 from effectlog.web.failed_runs import RequestRuns
+
+pytestmark = allows("no-key")
 
 __all__ = ["store"]
 on_sqlite = pytest.mark.parametrize("store", ["sqlite"], indirect=True)
@@ -219,6 +222,7 @@ async def test_arguments_past_a_limit_are_the_clients_fault_and_others_are_not(l
             await post(*case)
 
 
+@allows("purge")
 async def test_a_repeat_does_not_create_a_purged_child_again(log: EffectLog) -> None:
     await post(how="child")
     (child,) = await log.list_runs(state="pending")

@@ -51,7 +51,7 @@ class Journal(dict[str, EffectRow]):
         self.earlier: EarlierRecords | None = None
         """Finds the records of changed keys. None if no earlier attempt has recorded an effect."""
         self.earlier_steps: Any = None
-        """The ``EarlierSteps`` of ``effects/earlier_steps.py``. None in a first attempt."""
+        """The ``EarlierSteps`` of ``determinism/earlier_steps.py``. None in a first attempt."""
         self.unstored: dict[str, Any] = {}
         """The results that this attempt got but could not store, by effect key."""
         self.stand_ins: dict[str, StandIn] = {}

@@ -18,8 +18,6 @@ from effectlog._core.engine.engine import Engine
 from effectlog.clock import SystemClock
 from effectlog.errors import EffectLogError
 
-_ON = "; another worker resumes the run"
-
 
 def trusted_until(sent: float, lease: float) -> float:
     """Return the monotonic time at which the owner stops trusting a lease that it requested at ``sent``."""
@@ -32,7 +30,6 @@ class LeaseOwner(Protocol):
     name: str
 
     def beat(self) -> None: ...
-    def store_trouble(self) -> str: ...
     async def notice_pause(self) -> None: ...
 
 
@@ -61,23 +58,8 @@ class Lease(Struct):
 
     def lost(self, detail: str) -> Lost:
         """Return the stop for a loss at this moment, and count it if the store has an outage."""
-        in_time, trouble = time.monotonic() < self.until, self.owner.store_trouble()
-        in_outage = bool(trouble) and self._engine.outage.count_lost_run(trouble)
-        return Lost(detail, in_time, trouble, in_outage)
-
-    def why_lost(self, lost: Lost, seconds: float) -> str:
-        """Return the part of an error message that explains why a lease of this length was lost."""
-        span, paused_for = f"the lease of {seconds:g} s", self.paused_for
-        if paused_for:
-            return f"the process was suspended for {paused_for:.1f} s, and others wait only for {span}{_ON}"
-        if lost.in_time:
-            return (
-                f"the run was cancelled or retried by force, or its worker was presumed dead, within {span}; "
-                "'effectlog show' reports what happened to the run"
-            )
-        if lost.store_trouble:
-            return f"{span} ran out because the store did not renew it ({lost.store_trouble}){_ON}"
-        return f"the process was stopped, or its loop or the interpreter lock was held for longer than {span}{_ON}"
+        in_time = time.monotonic() < self.until
+        return Lost(detail, in_time, in_outage=not in_time and self._engine.outage.count_lost_run())
 
 
 # --- Process suspensions ------------------------------------------------------------------------------------

@@ -46,8 +46,8 @@ class Outage:
 
     def __init__(self) -> None:
         self.failing_since: dict[str, float] = {}
-        self.causes: dict[str, str] = {}
-        """The first error of each kind of operation that is failing. Later ones may be mere timeouts."""
+        self._cause = ""
+        """The error with which the latest failures began. Later ones may be mere timeouts."""
         self._answered: dict[str, float] = {}
         self._began: float | None = None
         """When the current outage began, or None if no outage has been logged."""
@@ -60,14 +60,14 @@ class Outage:
             return
         now = time.monotonic()
         with self._lock:
-            self.causes.setdefault(what, str(error))
+            self._cause = self._cause if self.failing_since else str(error)
             since = now if began is None else max(began, self._answered.get(what, began))
             if now - self.failing_since.setdefault(what, since) < WARN_AFTER or self._began is not None:
                 return
             self._began = min(self.failing_since.values())
         self._warn(error)
 
-    def count_lost_run(self, why: object) -> bool:
+    def count_lost_run(self) -> bool:
         """Return whether there is an outage. If so, count one lost run for the message logged on recovery."""
         with self._lock:
             if not self.failing_since:
@@ -77,7 +77,7 @@ class Outage:
             if new:
                 self._began = min(self.failing_since.values())
         if new:
-            self._warn(why)
+            self._warn(self._cause)
         return True
 
     @staticmethod
@@ -111,7 +111,6 @@ class Outage:
             return
         with self._lock:
             self.failing_since.pop(what, None)
-            self.causes.pop(what, None)
             if self.failing_since or self._began is None:
                 return
             away, self._began = time.monotonic() - self._began, None

@@ -11,9 +11,9 @@ from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.writes import post_mark, record_failures
 from effectlog._core.context import in_task_body
 from effectlog._core.decorators.registry import registered
-from effectlog._core.effects.divergence import check_run
-from effectlog._core.effects.earlier_steps import run_step, way_mark
-from effectlog._core.effects.fail_over import note_step
+from effectlog._core.effects.determinism.divergence import check_run
+from effectlog._core.effects.determinism.earlier_steps import run_step, way_mark
+from effectlog._core.effects.determinism.fail_over import note_step
 from effectlog._core.effects.sync_or_async import Read, run_async, run_blocking
 from effectlog._core.runs.callers_thread import blocked, on_callers_thread
 from effectlog._core.runs.purged import has_run

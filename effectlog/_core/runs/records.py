@@ -26,7 +26,7 @@ from effectlog._base.model import (
     Waiting,
 )
 from effectlog._base.stored_phrases import VALUE_WAS_MISSING
-from effectlog._core.effects.fail_over import recorded_refusals
+from effectlog._core.effects.determinism.fail_over import recorded_refusals
 from effectlog._core.features.approvals.answers import KINDS as QUESTION_KINDS
 from effectlog._core.features.approvals.answers import question_records
 from effectlog.clock import utc

@@ -32,8 +32,6 @@ logger = logging.getLogger("effectlog")
 
 SHORTEST_LEASE = 0.05
 """The minimum lease in seconds. It only excludes unworkable values; practical leases are far longer."""
-_REMEMBERED = 1_000
-"""How many expired leases an owner can explain. It never learns of another process's takeover."""
 
 
 def checked_lease(lease: Duration, heartbeat: Duration | None) -> tuple[float, float]:
@@ -64,11 +62,6 @@ def attempts_at(run_id: str) -> list[Attempt]:
     return [attempt for attempt in found if attempt is not None]
 
 
-def why_lapsed(owner_id: str, fence: c.Fence) -> str:
-    """Return a clause that explains why this process let the attempt's lease expire, or "" if unknown."""
-    return next((owner.why_lapsed(fence) for owner in list(_owners) if owner.id == owner_id), "")
-
-
 class Owner:
     """One owner of runs: a worker, or a log that executes ``run``. Its id is random, never a process id."""
 
@@ -86,17 +79,7 @@ class Owner:
         self._task: asyncio.Task[None] | None = None
         self._beat_now: asyncio.Event | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self.pause_credit = 0.0
-        """The total seconds of process suspension that timers have counted since this owner started."""
         self._pauses = PauseDetector()
-        self._suspension = self._suspension_until = 0.0
-        self._looked_at = time.monotonic()
-        self._renewal_sent_at: float | None = None
-        """When the renewal that is still in flight was sent."""
-        self._refused, self._refused_until = "", 0.0
-        """The store's error for a renewal, and the monotonic time until which it can explain a lost lease."""
-        self._lapsed: dict[c.Fence, str] = {}
-        """Why leases expired. A takeover may come long after the cause has passed."""
         _owners.add(self)
 
     async def start(self) -> None:
@@ -132,8 +115,6 @@ class Owner:
         self._attempts[attempt.run_id] = attempt
 
     def remove(self, attempt: Attempt) -> None:
-        if attempt.lease.until <= time.monotonic():  # The attempt may notice this before the heartbeat does.
-            self._note_lapse(attempt.fence)
         if self._attempts.get(attempt.run_id) is attempt:
             del self._attempts[attempt.run_id]
 
@@ -146,57 +127,11 @@ class Owner:
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self._beat_now.set)
 
-    def why_lapsed(self, fence: c.Fence) -> str:
-        """Return a clause that explains why the attempt's lease expired, or "" if unknown."""
-        if noted := self._lapsed.get(fence):
-            return noted
-        if time.monotonic() < self._suspension_until:
-            return f" while its process was suspended for {self._suspension:.1f} s"
-        trouble = self.store_trouble()
-        return trouble and f" because the store did not renew it ({trouble})"
-
-    def _note_lapse(self, fence: c.Fence) -> None:
-        why = self.why_lapsed(fence)
-        if len(self._lapsed) >= _REMEMBERED:
-            self._lapsed.clear()
-        self._lapsed[fence] = why
-
-    def store_trouble(self) -> str:
-        """Return why the store isn't renewing leases, or "" if it is or if this process caused the delay."""
-        now = time.monotonic()
-        if now - self._looked_at > self._heartbeat:
-            return ""
-        if now < self._refused_until:
-            return self._refused
-        waited = self._overdue(now)
-        return f"{self._engine.store.name} has not answered for {waited:.1f} s" if waited else ""
-
-    def _overdue(self, now: float) -> float:
-        """Return the seconds that the renewal in flight has taken, or 0 if that is not too long yet."""
-        waited = 0.0 if self._renewal_sent_at is None else now - self._renewal_sent_at
-        return waited if waited > self._heartbeat / 2 else 0.0
-
-    def _blame_store(self, otherwise: str = "") -> None:
-        """Keep the reason why the store refuses writes, to explain a lease that is lost."""
-        if why := self._engine.outage.causes.get("write", otherwise):
-            self._refused, self._refused_until = why, time.monotonic() + self.lease
-
-    def _look(self) -> float:
-        """Return the monotonic time. If the heartbeat itself ran late, stop blaming the store for delays."""
-        now = time.monotonic()
-        if now - self._looked_at > self._heartbeat:
-            self._refused_until = 0.0
-            self._renewal_sent_at = self._renewal_sent_at and now
-        self._looked_at = now
-        return now
-
     async def notice_pause(self) -> None:
         """Detect a process suspension and credit it to every attempt. Runs on the engine's loop."""
         pause_credit, seconds = self._pauses.look()
         if not seconds:
             return
-        self.pause_credit += pause_credit
-        self._suspension, self._suspension_until = seconds, time.monotonic() + self.lease
         attempts = list(self._attempts.values())
         for attempt in attempts:
             attempt.lease.pause_credit += pause_credit
@@ -214,15 +149,13 @@ class Owner:
     async def _keep(self) -> None:
         assert self._beat_now is not None  # noqa: S101 - set before this task exists
         renewing: asyncio.Task[None] | None = None
-        last = self._looked_at = time.monotonic()
+        last = time.monotonic()
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(self._heartbeat / 4, INTERVAL)):
                     await self._beat_now.wait()
             await self.notice_pause()
-            now = self._look()
-            if self._overdue(now):  # The engine may retry a refused renewal until the lease has run out.
-                self._blame_store()
+            now = time.monotonic()
             due = self._beat_now.is_set() or now - last >= self._heartbeat
             self._beat_now.clear()
             # Renew in a separate task, so that a slow store doesn't delay the deadline checks.
@@ -235,23 +168,19 @@ class Owner:
         """Stop attempts whose lease expired. Inside ``_keep``, the loop variable would leak an attempt."""
         for attempt in list(self._attempts.values()):
             if attempt.lease.until <= now:
-                self._note_lapse(attempt.fence)
                 attempt.end(Lost())
 
     async def _renew(self) -> None:
         attempts = dict(self._attempts)
-        sent = self._renewal_sent_at = time.monotonic()
+        sent = time.monotonic()
         command = c.Renew(self.id, self.lease, tuple(attempt.fence for attempt in attempts.values()))
         try:
             outcome = await self._engine.renew(command, until=sent + self._heartbeat)
         except EffectLogError as error:
             level = logging.DEBUG if is_unavailable(error) else logging.WARNING  # The engine logs outages.
             logger.log(level, "effectlog: a heartbeat of %s failed and is tried again: %s", self.name, error)
-            self._blame_store(str(error))
             self._beat_soon()
             return
-        finally:
-            self._renewal_sent_at = None
         if not isinstance(outcome, c.Renewed):
             return
         if outcome.blocked:

@@ -22,7 +22,6 @@ from effectlog._core.engine.store_outage import log_level
 from effectlog._core.next_step import Situation, look_first
 from effectlog._core.worker.attempt_log import after_failure
 from effectlog._core.worker.crash_count import crashes_without_progress
-from effectlog._core.worker.lease_renewal import why_lapsed
 from effectlog._core.worker.outcome import dead_letter_run
 from effectlog.codec import Codec
 from effectlog.errors import CodecUnavailable, EffectLogError, StoreClosed, StoreError, StoreTrouble
@@ -227,7 +226,6 @@ async def expire(
     """Build the takeover of an abandoned run: a retry, or a dead letter after too many crashes."""
     fence = c.Fence(run.id, run.attempt)
     how = "its process died" if run.owner in dead else "its lease ran out"
-    how += why_lapsed(run.owner or "", fence)
     if run.releasing:  # Not a crash: the worker was shutting down and couldn't interrupt the task's code.
         message = (
             f"attempt {run.attempt} was given back by its worker, which stopped before the task did ({how})"

@@ -9,10 +9,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.executing import executed, outcomes, states
 from support.polling import eventually
 
 from effectlog import EffectLog, EffectLogWarning, Retry, RunFailed, current_attempt, durable_task, effect
+
+pytestmark = allows("caught-doubt", "no-key", "not-called")
 
 calls: list[str] = []
 entered = threading.Event()

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows, take_unraised
 from support.hidden_keys import is_hidden
 from support.on_each_store import asked, log, reached, store
 from support.polling import eventually
@@ -188,6 +189,7 @@ async def test_the_warning_is_logged_where_warnings_are_errors(
     await shop.fail(one_log, LOOP, "'old:{n}'")
     assert await shop.resume(one_log, LOOP, "'new:{n}'") == [1, 2, 3]
     assert "under a new key" in caplog.text
+    assert take_unraised() == ["changed-key"]
 
 
 @pytest.mark.parametrize(
@@ -286,6 +288,7 @@ async def test_a_template_may_read_stored_fields(one_log: EffectLog, shop: Shop)
     assert len(shop.sent) == 1
 
 
+@allows("changed-key")
 async def test_an_approved_call_is_neither_asked_about_nor_sent_again(log: EffectLog, shop: Shop) -> None:
     source = program("pay(1); stop()", options="approval='Pay {n}?'")
     run = await log.enqueue(shop.deploy(source, "'old:{n}'", first=True).with_options(idempotency_key="one"))
@@ -297,6 +300,7 @@ async def test_an_approved_call_is_neither_asked_about_nor_sent_again(log: Effec
     assert (shop.sent, len((await run.record()).questions)) == ([1], 1)
 
 
+@allows("changed-key")
 async def test_a_doubt_keeps_its_policy(one_log: EffectLog, shop: Shop) -> None:
     source = program("pay(1)", options="in_doubt='hold'").replace("return len(sent)", "raise TimeoutError")
     run = await one_log.enqueue(shop.deploy(source, "'old:{n}'", first=True))
@@ -310,6 +314,7 @@ async def test_a_doubt_keeps_its_policy(one_log: EffectLog, shop: Shop) -> None:
     assert (record.state, shop.sent) == ("held", [1])
 
 
+@allows("changed-key")
 async def test_an_undo_finds_the_refund_that_the_body_made_under_the_old_key(
     log: EffectLog, shop: Shop
 ) -> None:
@@ -322,6 +327,7 @@ async def test_an_undo_finds_the_refund_that_the_body_made_under_the_old_key(
     assert shop.sent == [1, 2, -1, -2]
 
 
+@allows("changed-key")
 async def test_records_are_found_after_a_secret_is_rotated(store: str, shop: Shop) -> None:
     async with EffectLog(store, fingerprint_secret="old") as log:
         await shop.fail(log, LOOP, "'old:{n}'")

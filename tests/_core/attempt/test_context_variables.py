@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 from support.executing import executed, states
-from support.silence import no_warning
 
 from effectlog import (
     EffectLog,
@@ -97,8 +96,7 @@ def maps_without_bind() -> list[str]:
 
 
 async def test_a_pool_of_ones_own_journals_with_bind(log: EffectLog) -> None:
-    with no_warning():
-        record = await executed(log, maps_with_bind)
+    record = await executed(log, maps_with_bind)
     assert states(record) == {f"look:{n}": "completed" for n in range(8)}
     assert sorted(calls) == list(range(8))
 
@@ -123,8 +121,7 @@ async def aoutside() -> tuple[str, str]:
 
 
 async def test_outside_an_attempt_each_call_has_one_fresh_id_and_no_warning() -> None:
-    with no_warning():
-        first, second, third = outside(), outside(), await aoutside()
+    first, second, third = outside(), outside(), await aoutside()
     for pair in (first, second, third):
         assert pair[0] == pair[1] == str(uuid.UUID(pair[0]))
     assert len({first[0], second[0], third[0]}) == 3

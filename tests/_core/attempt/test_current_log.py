@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.silence import no_warning
 
 from effectlog import (
     ConfigurationError,
@@ -226,6 +225,5 @@ async def test_a_sync_function_on_a_loop_is_told_how_to_be_declared(effect_log: 
             current_log().sync.enqueue(keyed("never"), 1)
         told.append(refused)
 
-    with no_warning():
-        await asyncio.to_thread(effect_log.sync.run, calls)
+    await asyncio.to_thread(effect_log.sync.run, calls)
     assert told

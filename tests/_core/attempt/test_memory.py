@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.polling import eventually
 
 from effectlog import (
@@ -35,6 +36,8 @@ from effectlog import (
     sleep,
 )
 from effectlog._core.attempt.attempt import Attempt
+
+pytestmark = allows("no-key")
 
 FAR = 3600
 
@@ -149,6 +152,7 @@ TASKS = {name: tasks_with(name) for name in EFFECTS}
 
 @pytest.mark.parametrize("kind", [0, 1], ids=["async", "sync"])
 @pytest.mark.parametrize("name", EFFECTS)
+@allows("changed-argument", "unstored-result")
 async def test_an_effect_ended_it(log: EffectLog, name: str, kind: int) -> None:
     task = TASKS[name][kind]
     async with serving(log):

@@ -9,8 +9,11 @@ from collections.abc import Callable
 import anyio
 import pytest
 from asgiref.sync import async_to_sync
+from support.allowed_warnings import allows
 
 from effectlog import EffectLog, Retry, current_attempt, durable_task, effect
+
+pytestmark = allows("no-key")
 
 sent: list[str] = []
 returned: list[str] = []

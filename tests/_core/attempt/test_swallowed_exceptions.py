@@ -7,9 +7,22 @@ from typing import Any
 
 import pytest
 import tenacity
+from support.allowed_warnings import allows
 from support.executing import executed, outcomes, states
 
-from effectlog import Applied, EffectLog, NotApplied, Retry, Unknown, current_attempt, durable_task, effect
+from effectlog import (
+    Applied,
+    EffectLog,
+    EffectLogWarning,
+    NotApplied,
+    Retry,
+    Unknown,
+    current_attempt,
+    durable_task,
+    effect,
+)
+
+pytestmark = allows("no-key")
 
 calls: list[str] = []
 
@@ -150,6 +163,7 @@ HELD = [
 
 
 @pytest.mark.parametrize("task", HELD, ids=lambda task: task.__name__)
+@allows("key-reused")
 async def test_a_hold_effect_in_doubt_holds_the_run_with_one_request(log: EffectLog, task: Any) -> None:
     record = await executed(log, task)
     assert record.state == "held"
@@ -170,13 +184,15 @@ def _returns(task: Any) -> tuple[Any, ...]:
     return () if task.__name__ in passes_on else ("fine",)
 
 
-@effect(key="below", in_doubt="hold")
-@tenacity.retry(stop=tenacity.stop_after_attempt(3), wait=tenacity.wait_none(), reraise=True)
-def tenacity_below() -> str:
-    calls.append("below")
-    if len(calls) < 3:
-        raise TimeoutError("no answer")
-    return "third"
+with pytest.warns(EffectLogWarning, match=r"\[retry-decorator\]"):
+
+    @effect(key="below", in_doubt="hold")
+    @tenacity.retry(stop=tenacity.stop_after_attempt(3), wait=tenacity.wait_none(), reraise=True)
+    def tenacity_below() -> str:
+        calls.append("below")
+        if len(calls) < 3:
+            raise TimeoutError("no answer")
+        return "third"
 
 
 @durable_task

@@ -11,12 +11,15 @@ from typing import Any
 
 import pytest
 from support import peers
+from support.allowed_warnings import allows
 from support.bare_store import store
 from support.polling import eventually
 
 from effectlog import Applied, EffectLog, Retry, RunFailed, RunState, durable_task, effect
 from effectlog._base.model import AttemptOutcome
 from effectlog._core.clients.read_errors import retry_delay_of
+
+pytestmark = allows("no-key")
 
 __all__ = ["store"]
 

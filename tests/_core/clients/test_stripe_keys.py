@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 import stripe
+from support.allowed_warnings import allows, take_unraised
 from support.bare_store import store
 from support.released_builds import ROOT, SECOND, environment_of
 from support.stripe_server import StripeServer, stripe_server
@@ -215,14 +216,15 @@ async def test_look_ups_plain_calls_and_other_contracts_keep_the_sdks_keys(
     await execute(lambda: transfer(client).id, tmp_path, destination=STRIPE.replace(name="bank"))
     assert [":" in key for key in server.keys] == [False] * 3
     assert "without reading its operation id" in caplog.text
+    assert set(take_unraised()) == {"no-key"}
 
 
 @pytest.mark.parametrize(("key", "warns"), [("mine", False), (None, True)])
 async def test_without_a_contract_only_an_own_key_counts_as_sent(
-    key: str | None, warns: bool, client: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    key: str | None, warns: bool, client: Any, tmp_path: Path
 ) -> None:
     await sent_twice(lambda: transfer(client, idempotency_key=key), tmp_path, destination=None)
-    assert ("may be a duplicate" in caplog.text) is warns
+    assert take_unraised() == ["no-key"] * warns
 
 
 def test_the_crash_matrix_sees_derived_keys(server: StripeServer, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -234,6 +236,7 @@ def test_the_crash_matrix_sees_derived_keys(server: StripeServer, monkeypatch: p
 
 
 @pytest.mark.parametrize("how", ["swallows", "task group"])
+@allows("no-key")
 async def test_the_hold_gets_past_the_function(
     how: str, server: StripeServer, client: Any, tmp_path: Path
 ) -> None:

@@ -14,7 +14,6 @@ import pytest
 import requests
 import stripe
 from support.own_log import log
-from support.silence import no_warning
 from support.stripe_server import StripeServer, stripe_server
 
 from effectlog import EffectLog, EffectLogWarning, Retry, RunFailed, RunHeld, durable_task, effect
@@ -123,9 +122,9 @@ def declines(*_: Any, **__: Any) -> None:
 @pytest.mark.parametrize("way", MOCKS)
 async def test_a_mocked_success_is_quiet_and_a_mocked_decline_is_final(way: str, log: EffectLog) -> None:
     function, mocked = MOCKS[way]
-    with no_warning(), mocked(succeeds):
+    with mocked(succeeds):
         assert await outcome(log, task_of(function)) == ("succeeded", "completed", False, 1)
-    with no_warning(), mocked(declines):
+    with mocked(declines):
         assert await outcome(log, task_of(function)) == ("failed", "failed", True, 1)
 
 
@@ -196,7 +195,7 @@ async def test_a_mock_that_hides_the_sdk_warns_and_the_advised_mock_is_quiet(log
         pytest.warns(EffectLogWarning, match=r'patch\("stripe.Refund.create"\)'),
     ):
         await log.run(task_of(by_resource))
-    with patch("stripe.Refund.create"), no_warning():
+    with patch("stripe.Refund.create"):
         await log.run(task_of(by_resource))
 
 

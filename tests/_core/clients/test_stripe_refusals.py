@@ -22,11 +22,11 @@ import requests
 import stripe
 import tenacity
 from requests.adapters import HTTPAdapter, Retry
+from support.allowed_warnings import take_unraised
 from support.cards import lending
 from support.earlier import let_pass
 from support.own_log import log
 from support.released_builds import FOURTH, ROOT, environment_of
-from support.silence import no_warning
 from support.stripe_server import StripeServer, stripe_server
 
 from effectlog import (
@@ -293,12 +293,11 @@ async def test_another_requests_write_on_a_new_thread_changes_nothing(
         charge()
 
     server.refusals = [None, answer]
-    with no_warning():
-        paying = asyncio.create_task(outcome(log, task_of(pay)))
-        await asyncio.to_thread(began.wait)
-        with ThreadPoolExecutor(1) as other_request:
-            other_request.submit(charge).add_done_callback(lambda _: served.set())
-        assert await paying == expected
+    paying = asyncio.create_task(outcome(log, task_of(pay)))
+    await asyncio.to_thread(began.wait)
+    with ThreadPoolExecutor(1) as other_request:
+        other_request.submit(charge).add_done_callback(lambda _: served.set())
+    assert await paying == expected
 
 
 async def test_a_400_keeps_its_key(server: StripeServer, log: EffectLog) -> None:
@@ -468,6 +467,7 @@ async def test_accounts_that_only_their_api_keys_name_warn(
     await log.run(task_of(lambda: [charge(api_key=key) for key in ("sk_test_x", second, second)]))
     assert (len(server.applied), caplog.text.count("several API keys")) == (3, warns)
     assert "sk_test" not in caplog.text
+    assert take_unraised() == ["stripe-accounts"] * warns
 
 
 @pytest.mark.history

@@ -221,29 +221,18 @@ async def test_an_unstorable_argument_leads_to_ignore_unless_it_is_a_connection(
 
 
 @pytest.mark.framework
-def test_a_session_is_refused_and_an_object_that_has_one_warns_once(tmp_path, recwarn) -> None:
-    from sqlalchemy import Column, Integer, create_engine, orm
+def test_a_session_is_refused_and_an_object_that_has_one_is_not(tmp_path) -> None:
+    from sqlalchemy import create_engine, orm
 
-    class Order(orm.declarative_base()):
-        __tablename__ = "orders"
-        id = Column(Integer, primary_key=True)
-
-    def lend(value: object) -> list[str]:
-        recwarn.clear()
-        pay = lending(lambda card: None)
-        pay(value)
-        pay(value)
-        return [one.filename for one in recwarn]
+    def lend(value: object) -> None:
+        lending(lambda card: None)(value)
 
     with EffectLog(tmp_path / "shop.db"), orm.Session(engine := create_engine("sqlite://")) as session:
         for refused in (session, orm.scoped_session(orm.sessionmaker(engine))):
             with pytest.raises(ConfigurationError, match="Keep the session in the caller"):
                 lend(refused)
-        session.add(attached := Order())
-        service = Shop()
-        assert lend(service) == lend(Order()) == lend(engine) == lend(wrapt.ObjectProxy(1)) == []
-        service.session = session
-        assert lend(service) == lend(attached) == lend({"db": session}) == [__file__]
+        for accepted in (engine, wrapt.ObjectProxy(1), {"db": session}):
+            lend(accepted)
 
 
 # --- Several callers ----------------------------------------------------------------------------------------

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.executing import executed
 from support.own_log import log as own_log
 from support.polling import eventually
@@ -167,6 +168,7 @@ async def test_a_result_that_never_matched_its_annotation_is_still_replayed(
 
 
 @pytest.mark.slow
+@allows("unstored-result")
 async def test_a_resolved_value_can_be_replaced_after_the_return_type_changes(log: EffectLog) -> None:
     run = await log.enqueue(deploy("sync", object, open, fails=True))  # A function can't be stored.
     async with log.worker():

@@ -16,6 +16,7 @@ import backoff
 import pytest
 import stamina
 import tenacity
+from support.allowed_warnings import take_unraised
 
 from effectlog import (
     EffectLog,
@@ -135,14 +136,11 @@ def test_a_retry_decorator_below_hold_or_a_look_up_warns_at_the_declaration(
     assert all(f"retry decorator of {library}" in str(warning.message) for warning in caught)
 
 
-def test_a_wrapped_retry_decorator_is_detected_and_logged_without_raising(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+def test_a_retry_decorator_is_detected_beneath_another_decorator_or_a_partial() -> None:
     effect(key="pay", name="only logged", in_doubt="hold")(logged(plain))
-    assert not caplog.text
-    effect(key="pay", name="logged and retried", in_doubt="hold")(logged(RETRIES["tenacity"](plain)))
-    effect(key="pay", name="partial", in_doubt="hold")(functools.partial(RETRIES["tenacity"](plain)))
-    assert caplog.text.count("retry decorator of tenacity") == 2
+    for wrap in (logged, functools.partial):
+        with pytest.warns(EffectLogWarning, match="retry decorator of tenacity"):
+            effect(key="pay", name=wrap.__name__, in_doubt="hold")(wrap(RETRIES["tenacity"](plain)))
 
 
 # --- a fallback in the handler of a doubt -------------------------------------------------------------------
@@ -320,6 +318,7 @@ async def test_the_fallback_warning_does_not_raise_into_the_body(
     await execute(log, falls_back, "its error")
     assert sent == ["lost", "card", "card"]
     assert caplog.text.count("starts in the 'except' block") == 1
+    assert take_unraised() == ["fallback-in-doubt"]
 
 
 @durable_task(retry=ONCE)

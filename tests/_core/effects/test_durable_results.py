@@ -13,6 +13,7 @@ from typing import Any
 
 import anyio
 import pytest
+from support.allowed_warnings import take_unraised
 from support.failing_store import FailingStore, holds
 
 from effectlog import (
@@ -528,6 +529,7 @@ async def test_the_open_transaction_warning_does_not_raise_into_the_body(
     async with EffectLog(path, check_store=False) as log:
         assert await log.run(commits_for_its_effect, path) == 7
     assert "returned before its record was durable" in caplog.text
+    assert take_unraised() == ["not-durable"]
 
 
 def test_the_crash_matrix_does_not_hang_on_a_transaction_left_open() -> None:

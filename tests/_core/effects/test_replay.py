@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.executing import executed, outcomes
 
 from effectlog import (
@@ -20,6 +21,8 @@ from effectlog import (
     durable_task,
     effect,
 )
+
+pytestmark = allows("no-key")
 
 calls: list[str] = []
 seen: list[Any] = []
@@ -89,6 +92,7 @@ def returns_odd(kind: str) -> Any:
 
 
 @pytest.mark.parametrize("kind", UNSTORABLE)
+@allows("unstored-result")
 async def test_a_result_that_cannot_be_stored_is_completed_and_never_sent_again(
     log: EffectLog, kind: str
 ) -> None:
@@ -131,6 +135,7 @@ def says_it(text: str) -> str:
 
 
 @pytest.mark.parametrize("text", ["odd_when_encoded", "odd_when_decoded"])
+@allows("unstored-result")
 async def test_a_codec_error_fails_the_run_without_a_resend(tmp_path: Path, text: str) -> None:
     async with EffectLog(str(tmp_path / "odd.db"), codec=OddCodec(), check_store=False) as odd:
         record = await executed(odd, says_it, text)
@@ -141,6 +146,7 @@ async def test_a_codec_error_fails_the_run_without_a_resend(tmp_path: Path, text
     assert "in the codec" in record.error.message
 
 
+@allows("unstored-result")
 async def test_a_person_may_supply_the_value_later(log: EffectLog) -> None:
     record = await executed(log, returns_odd, "lambda")
     await log.resolve(record.id, "odd", Applied("by hand"), by="me")
@@ -274,6 +280,7 @@ def meets_a_closed_type() -> None:
     closed()
 
 
+@allows("error-class")
 async def test_a_final_type_without_subclasses_is_a_plain_failure_and_final(log: EffectLog) -> None:
     record = await executed(log, meets_a_closed_type)
     assert record.error is not None

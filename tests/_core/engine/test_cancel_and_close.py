@@ -14,10 +14,13 @@ from typing import Any
 
 import anyio
 import pytest
+from support.allowed_warnings import allows
 from support.failing_store import FailingStore
 
 from effectlog import EffectLog, StoreClosed, StoreRefused, durable_task, effect
 from effectlog._core.engine.engine import ENGINE_THREAD, Engine
+
+pytestmark = allows("no-key")
 
 
 @durable_task

@@ -7,10 +7,13 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.failing_store import FailingStore, holds
 
 from effectlog import EffectLog, Retry, StoreError, current_attempt, durable_task, effect
 from effectlog.store.commands import Command, StartEffect
+
+pytestmark = allows("no-key")
 
 calls: list[str] = []
 

@@ -9,6 +9,7 @@ from unittest import mock
 
 import pytest
 from support import markers
+from support.allowed_warnings import allows
 from support.on_each_store import log, store
 
 from effectlog import (
@@ -26,6 +27,8 @@ from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store.optional_reads import OptionalReads
 from effectlog.store.sqlite import SqliteStore
 from effectlog.store.sqlite import store as sqlite_store
+
+pytestmark = allows("no-key", "purge")
 
 __all__ = ["log", "store"]
 

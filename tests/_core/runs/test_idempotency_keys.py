@@ -7,6 +7,7 @@ import sqlite3
 from contextlib import closing
 
 import pytest
+from support.allowed_warnings import allows
 from support.polling import eventually
 from support.worker_processes import Field, completed
 from worker_app import quick, slow, two
@@ -107,6 +108,7 @@ async def test_a_renamed_task_finds_the_keys_of_its_old_name(log: EffectLog) -> 
         await log.enqueue(after.with_options(idempotency_key="k"), "b")
 
 
+@allows("purge")
 async def test_a_purged_key_names_a_new_run_that_replays_nothing_old(field: Field, log: EffectLog) -> None:
     task = quick.with_options(idempotency_key="k")
     async with log.worker():

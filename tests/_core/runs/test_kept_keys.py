@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 from functools import partial
 
 import pytest
+from support.allowed_warnings import take_unraised
 from support.dict_store import Database, DictStore
 from support.on_each_store import log, reached, store
 from support.polling import eventually
@@ -295,6 +296,7 @@ async def test_a_purge_that_frees_keys_says_so_once_and_never_raises(action, cap
     said = [str(one.message) for one in seen if one.filename == __file__] + caplog.messages
     assert sum("freed 1 run key" in text for text in said) == 1
     assert sent == ["a", "a"]
+    assert take_unraised() == ["purge"] * (action == "error")
 
 
 async def test_an_option_that_would_keep_nothing_is_refused():

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import take_unraised
 
 from effectlog import (
     ConfigurationError,
@@ -30,8 +31,6 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog._base.user_warnings import FirstTime
-from effectlog._core.decorators import task as declaring
 
 SENT: list[object] = []
 QUICK = Retry(delay=0)
@@ -41,7 +40,6 @@ QUICK = Retry(delay=0)
 def _afresh(monkeypatch: pytest.MonkeyPatch) -> None:
     SENT.clear()
     monkeypatch.delenv("EFFECTLOG_STORE", raising=False)
-    monkeypatch.setattr(declaring, "is_first_in_process", FirstTime())
 
 
 @pytest.fixture
@@ -463,3 +461,4 @@ def test_neither_warning_raises_into_the_function(
     with warnings.catch_warnings(action="error"):
         assert unkeyed("A") == unkeyed.with_options(idempotency_key="k")("A") == "ch_A"
     assert len(caplog.messages) == 2
+    assert take_unraised() == ["plain-function"] * 2

@@ -10,8 +10,11 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from opentelemetry import trace
+from support.allowed_warnings import allows
 
 from effectlog import EffectLog, Retry, durable_task, effect
+
+pytestmark = allows("caught-doubt", "no-key")
 
 if TYPE_CHECKING:
     from support.telemetry_seen import Seen

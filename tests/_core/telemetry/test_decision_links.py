@@ -7,6 +7,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.bare_store import store
 from support.on_each_store import asked, reached
 from support.telemetry_seen import Seen, attributes, events
@@ -22,6 +23,8 @@ from effectlog import (
     signal,
     telemetry,
 )
+
+pytestmark = allows("no-key")
 
 __all__ = ["store"]
 

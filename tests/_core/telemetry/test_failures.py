@@ -26,10 +26,11 @@ from opentelemetry.trace import (
     Tracer,
 )
 from opentelemetry.trace import TracerProvider as ApiTracerProvider
+from support.allowed_warnings import allows
 
 from effectlog import EffectLog, EffectLogWarning, Retry, durable_task, effect, telemetry
-from effectlog._base.user_warnings import FirstTime
-from effectlog._core.telemetry import settings
+
+pytestmark = allows("no-key")
 
 here: dict[str, Any] = {}
 
@@ -113,7 +114,6 @@ async def result_traced_by(store: str, provider: ApiTracerProvider) -> int:
 async def test_a_tracer_that_raises(
     store: str, where: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(settings, "is_first_in_process", FirstTime())
     assert await result_traced_by(store, Broken(where)) == 3
     told = [r for r in caplog.records if "telemetry failed" in r.getMessage()]
     assert told

@@ -19,9 +19,12 @@ from effectlog.destinations import STRIPE
 pytest.importorskip("prometheus_client")
 
 from prometheus_client.parser import text_string_to_metric_families
+from support.allowed_warnings import allows
 
 from effectlog._core.telemetry import meters, open_stores, prometheus
 from effectlog._core.telemetry.meters import COUNTERS, GAUGES, HISTOGRAMS
+
+pytestmark = allows("no-key")
 
 if TYPE_CHECKING:
     from support.telemetry_seen import Seen

@@ -7,6 +7,7 @@ import asyncio
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.telemetry_seen import Seen, attributes, events
 
 import effectlog
@@ -22,6 +23,8 @@ from effectlog import (
     operation_id,
     sleep,
 )
+
+pytestmark = allows("no-key")
 
 here: dict[str, Any] = {}
 

@@ -13,11 +13,14 @@ from typing import Any
 import killed_worker
 import pytest
 from support import APPS
+from support.allowed_warnings import allows
 from support.ghost import Ghost
 from support.telemetry_seen import Seen, attributes, events
 
 from effectlog import EffectLog, telemetry
 from effectlog.store import commands as c
+
+pytestmark = allows("no-key")
 
 
 async def killed(store: str) -> list[dict[str, Any]]:
@@ -109,6 +112,7 @@ async def test_a_run_enqueued_without_a_span_resumes_in_the_killed_attempts_trac
     assert {f"0x{span.context.trace_id:032x}" for span in seen.spans} == {exported["context"]["trace_id"]}
 
 
+@allows("another-way")
 async def test_an_owner_that_may_only_be_paused_keeps_its_span(store: str, seen: Seen) -> None:
     """It ends that one itself some day, so what the next worker writes is another, and leads there."""
     own = "00-" + "a" * 32 + "-" + "b" * 16 + "-01"

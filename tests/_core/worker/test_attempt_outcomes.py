@@ -69,9 +69,6 @@ class Engine:
 class Owner:
     name = "worker"
 
-    def store_trouble(self) -> str:
-        return ""
-
 
 def stopped(*stops: Stop, errors: int = 0, task: Any = None) -> Attempt:
     """An attempt that has met these stops, in this order."""

@@ -1,23 +1,18 @@
-"""User code that blocks its loop, or the interpreter itself: the lease survives it, and people are told who
-it was."""
+"""User code that blocks its loop, or the interpreter itself: the lease survives it."""
 
 from __future__ import annotations
 
 import asyncio
 import ctypes
-import logging
 import time
-import warnings
 
 import pytest
 from support.polling import eventually
-from support.silence import no_warning
 from support.worker_processes import Field
 from worker_app import blocking
 
-from effectlog import EffectLog, EffectLogWarning, RunRecord, durable_task, effect
+from effectlog import EffectLog, durable_task, effect
 
-LEASE = 0.6
 KEPT = 1.25
 """A lease that is to be kept: it survives a standstill of half a second."""
 
@@ -33,12 +28,6 @@ async def blocks(seconds: float) -> str:
     return block(seconds)
 
 
-@durable_task(name="blocks outside effects")
-async def blocks_outside(seconds: float) -> str:
-    time.sleep(seconds)
-    return "blocked"
-
-
 @effect(key="gil")
 def hold_interpreter(seconds: float) -> None:
     ctypes.PyDLL(None).usleep(int(seconds * 1_000_000))  # PyDLL keeps the interpreter lock.
@@ -52,25 +41,12 @@ async def holds_interpreter(seconds: float) -> str:
 
 @pytest.mark.paced
 @pytest.mark.parametrize("share", [0.8, 3.0])
-async def test_the_lease_survives_and_the_warning_names_who_and_how_long(field: Field, share: float) -> None:
-    seconds = share * KEPT
-    async with EffectLog(field.db, lease=KEPT) as log:
-
-        async def execute() -> RunRecord:
-            async with log.worker():
-                run = await log.enqueue(blocks, seconds)
-                await run.result(10)
-                await asyncio.sleep(0.1)
-            return await run.record()
-
-        with pytest.warns(EffectLogWarning, match="event loop was blocked") as caught:
-            record = await execute()
+async def test_the_lease_survives_a_blocked_loop(field: Field, share: float) -> None:
+    async with EffectLog(field.db, lease=KEPT) as log, log.worker():
+        run = await log.enqueue(blocks, share * KEPT)
+        await run.result(10)
+        record = await run.record()
     assert (record.result, len(record.attempts), record.effects[0].requests) == ("blocked", 1, 1)
-    (message,) = {str(warning.message) for warning in caught if "event loop" in str(warning.message)}
-    assert "task blocks its loop" in message
-    assert f"block:{seconds}" in message
-    told = float(message.partition("blocked for ")[2].partition(" s")[0])
-    assert seconds * 0.6 < told < seconds + 0.5
 
 
 @pytest.mark.slow
@@ -90,54 +66,14 @@ async def test_no_peer_starts_a_run_whose_loop_is_blocked_for_three_leases(
 async def test_code_that_holds_the_interpreter_ends_once(field: Field) -> None:
     """The whole process stands still: the lease may be lost, and then the loss is noticed and told."""
     async with EffectLog(field.db, lease=KEPT) as log:
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore", EffectLogWarning)
-            async with log.worker():
-                short = await log.enqueue(holds_interpreter, KEPT * 0.5)
-                assert await short.result(10) == "held"
-                long = await log.enqueue(holds_interpreter, KEPT * 2)
-                assert await long.result(10) == "held"
+        async with log.worker():
+            short = await log.enqueue(holds_interpreter, KEPT * 0.5)
+            assert await short.result(10) == "held"
+            long = await log.enqueue(holds_interpreter, KEPT * 2)
+            assert await long.result(10) == "held"
         assert len((await short.record()).attempts) == 1
         record = await long.record()
         assert record.effects[0].requests == 1 or len(record.attempts) > 1
-
-
-@pytest.mark.paced
-async def test_code_short_of_a_third_of_the_lease_is_not_told(field: Field) -> None:
-    with no_warning():
-        async with EffectLog(field.db, lease=3.0) as log, log.worker():
-            assert await (await log.enqueue(blocks_outside, 0.5)).result(10) == "blocked"
-
-
-@pytest.mark.paced
-async def test_a_block_that_has_not_ended_is_in_the_log_already(
-    field: Field, caplog: pytest.LogCaptureFixture
-) -> None:
-    at: list[float] = []
-
-    class Clock(logging.Handler):
-        def emit(self, record: logging.LogRecord) -> None:
-            if "has been blocked" in record.getMessage():
-                at.append(time.monotonic())
-
-    handler = Clock()
-    logging.getLogger("effectlog").addHandler(handler)
-
-    async def execute() -> float:
-        async with EffectLog(field.db, lease=LEASE) as log, log.worker():
-            await (await log.enqueue(blocks_outside, 1.5)).result(10)
-            ended = time.monotonic()
-            await asyncio.sleep(0.1)
-        return ended
-
-    try:
-        with pytest.warns(EffectLogWarning):
-            ended = await execute()
-    finally:
-        logging.getLogger("effectlog").removeHandler(handler)
-    assert at
-    assert at[0] < ended - 0.5
-    assert "blocks outside effects" in caplog.text
 
 
 @pytest.mark.paced

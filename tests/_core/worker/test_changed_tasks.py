@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.hidden_keys import is_hidden
 from support.polling import eventually
 
@@ -222,6 +223,7 @@ async def _redeployed(log: EffectLog, deploy: Any, before: Any, after: Any) -> R
     [("one", "new", "two", "three"), ("two", "three", "one"), ("new", "one", "two")],
     ids=["added between", "reordered", "added before"],
 )
+@allows("another-way")
 async def test_a_changed_body_replays_by_key_and_runs_only_what_is_new(
     log: EffectLog, deploy: Any, keys: tuple[str, ...]
 ) -> None:

@@ -7,10 +7,13 @@ import asyncio
 import random
 
 import pytest
+from support.allowed_warnings import allows
 from support.worker_processes import Field
 from worker_app import note
 
 from effectlog import EffectLog, EffectState, Retry, Run, durable_task, effect, operation_id
+
+pytestmark = allows("another-way")
 
 AGAIN = Retry(max_attempts=30, delay=0.0, jitter=0.0)
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 
 from effectlog import (
     EffectFailed,
@@ -25,6 +26,8 @@ from effectlog import (
 )
 from effectlog._base.error_info import log_text
 from effectlog.store import commands as c
+
+pytestmark = allows("no-key")
 
 SECRET = "4111-1111"
 

@@ -19,6 +19,7 @@ from typing import Any
 import anyio
 import pytest
 from support import platforms
+from support.allowed_warnings import allows
 from support.executing import outcomes, states
 from support.failing_store import FailingStore
 from support.polling import eventually
@@ -45,6 +46,8 @@ from effectlog._core.worker import execute_attempt, shutdown
 from effectlog.destinations import Verdict
 from effectlog.errors import StoreClosed, StoreError
 from effectlog.store import commands as c
+
+pytestmark = allows("no-key")
 
 SOON = 10.0
 """Seconds, on a busy machine: what is not ended takes 60, and a lease 30."""

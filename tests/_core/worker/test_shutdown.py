@@ -12,6 +12,7 @@ import threading
 import time
 
 import pytest
+from support.allowed_warnings import allows
 from support.polling import eventually
 from support.worker_processes import Field, completed
 from worker_app import blocking, threaded, two
@@ -25,6 +26,8 @@ from effectlog import (
     durable_task,
     effect,
 )
+
+pytestmark = allows("no-key")
 
 SOON = 10.0
 """Seconds, on a busy machine: what waits for the end of a lease, or of the code that blocks, takes 30."""

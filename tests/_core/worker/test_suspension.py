@@ -78,7 +78,7 @@ async def test_a_standstill_past_the_lease_costs_one_attempt_and_is_told(
     first, second = (await run.record()).attempts
     assert (first.outcome, second.outcome) == (AttemptOutcome.EXPIRED, AttemptOutcome.SUCCEEDED)
     assert first.error is not None
-    assert "while its process was suspended for" in first.error.message
+    assert "its lease ran out" in first.error.message
     assert sorted(field.whats()) == ["a:1", "a:2"]
     assert (await run.record()).state is RunState.SUCCEEDED
 

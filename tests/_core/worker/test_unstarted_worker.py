@@ -10,7 +10,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from support.silence import no_warning
 
 from effectlog import ConfigurationError, EffectLog, StoreClosed, durable_task
 
@@ -44,15 +43,14 @@ def test_a_sync_worker_that_was_never_entered_warns_in_its_callers_file(log: Eff
 
 
 async def test_whoever_tried_to_enter_it_has_heard_why_not(log: EffectLog) -> None:
-    with no_warning():
-        with pytest.raises(StoreClosed):
-            await log.worker().__aenter__()
-        gc.collect()
-        async with log, log.worker() as worker:
-            with pytest.raises(ConfigurationError):
-                await worker.__aenter__()
-        del worker
-        gc.collect()
+    with pytest.raises(StoreClosed):
+        await log.worker().__aenter__()
+    gc.collect()
+    async with log, log.worker() as worker:
+        with pytest.raises(ConfigurationError):
+            await worker.__aenter__()
+    del worker
+    gc.collect()
 
 
 AT_EXIT = """

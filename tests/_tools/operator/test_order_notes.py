@@ -19,7 +19,7 @@ from support.polling import eventually
 from support.released_builds import SECOND, THIRD, environment_of
 
 from effectlog import EffectLog, EffectLogWarning, Run, durable_task, sleep
-from effectlog._core.runs import run as handles
+from effectlog._core.checks import no_worker
 from effectlog._core.runs.records import jsonable
 from effectlog._core.worker.worker_status import report
 from effectlog._tools.doctor.examination import examine, problems
@@ -161,7 +161,7 @@ async def test_an_unserved_queue_is_named_instead_of_an_import(log: EffectLog) -
             f"1 waiting run of order.plain will need {DEFAULT}",
         ]
         with pytest.warns(EffectLogWarning, match="effectlog worker MODULE --queue default"):
-            await handles._check_for_worker(log.run_service, run.id, (__file__, 1))
+            await no_worker._check_for_worker(log.run_service, run.id, (__file__, 1))
 
 
 @pytest.mark.usefixtures("own_schedules")

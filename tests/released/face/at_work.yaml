@@ -136,8 +136,8 @@ health door:
   /live: 200
   /other: 404
   /ready: 200
-log lines: [attempt, correlation_id, effect_key, exception, idempotency_key, level, logger, message, run, span_id,
-  task, time, trace_id]
+log lines: [attempt, code, correlation_id, effect_key, exception, idempotency_key, level, logger, message, run,
+  span_id, task, time, trace_id]
 metrics:
   effectlog.attempt.duration in s: [effectlog.outcome, effectlog.task]
   effectlog.attempts in {attempt}: [effectlog.outcome, effectlog.task]

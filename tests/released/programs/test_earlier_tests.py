@@ -18,7 +18,7 @@ INTERNAL = re.compile(
     re.MULTILINE,
 )
 """What a test uses that no program may rely on."""
-OF_LANES = {f"pytest.mark.{need}" for need in NEEDS - {"long"} | {"gate_runs"}}
+OF_LANES = {f"pytest.mark.{need}" for need in NEEDS - {"long"} | {"gate_runs"}} | {"allows"}
 ELSEWHERE = ("architecture", "benchmarks", "docs", "examples", "exploration", "released", "typing")
 """Folders about the project itself, and those whose programs run in the tests beside this one."""
 SINCE_SECOND = {
@@ -154,6 +154,11 @@ MENDED = {
 metrics name the effects of other tests, some of which have "secret" in their names."""
 REPLACED = {SECOND: REWORDED | ADVICE | MENDED, THIRD: REWORDED | ADVICE | MENDED, SIXTH: ADVICE}
 """For each released build, the pieces of its tests that are replaced before they run."""
+AS_BLIND_AS_THEN = """
+import collections, effectlog._base.user_warnings
+effectlog._base.user_warnings.unraised = collections.deque(maxlen=0)
+"""
+"""The earlier tests passed although they warned, because an error filter didn't work."""
 ALWAYS_RUN = {SIXTH: ["tests/_core/effects/test_replay.py"]}
 """A new release has no changed test yet, and pytest must not get an empty list."""
 
@@ -182,7 +187,7 @@ def is_path(node: ast.stmt) -> bool:
 def statements(text: str, lanes: Container[str] = OF_LANES) -> tuple[dict[str, str], set[str]]:
     """Return the ASTs of a file's tests by name, and of its other statements, less docstrings and imports.
 
-    A test's name and the markers that choose its lane are left out too, because they change no check.
+    A test's name and its markers for lanes and warnings are left out too, because they change no check.
     """
     module = ast.parse(text)
     for node in ast.walk(module):
@@ -197,7 +202,7 @@ def statements(text: str, lanes: Container[str] = OF_LANES) -> tuple[dict[str, s
             ]
             node.name = ""
             tests[name] = ast.dump(node)
-        elif not is_import(node) and not is_path(node):
+        elif not is_import(node) and not is_path(node) and not ast.unparse(node).startswith("pytestmark = "):
             others.add(ast.dump(node))
     return tests, others
 
@@ -254,6 +259,8 @@ def test_it_passes_as_it_was(commit: str, tmp_path: Path) -> None:
     quick = "not long and not slow and not timed and not history"
     # What differs on purpose fails halfway, and another test would be blamed for the log that it leaves open.
     left_open = "-Wignore::pytest.PytestUnraisableExceptionWarning"
+    with (tmp_path / "tests" / "conftest.py").open("a", encoding="utf-8") as conftest:
+        conftest.write(AS_BLIND_AS_THEN)
     failed = failed_tests(tmp_path, ["-n2", "-m", quick, left_open, f"--basetemp={tmp_path}/base", *changed])
     names = {name.rpartition("::")[2].partition("[")[0] for name in failed}
     assert names == set(DIFFERENT[commit])

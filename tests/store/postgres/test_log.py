@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 import shop
 from paused_shop import charges
+from support.allowed_warnings import allows
 from support.polling import eventually
 from support.postgres_commands import psql
 from support.postgres_server import Server
@@ -21,6 +22,8 @@ from support.stopping import stopping
 
 from effectlog import Applied, EffectLog, EffectState, RunHeld, RunState, StoreError
 from effectlog.store.postgres.store import PostgresStore
+
+pytestmark = allows("no-key")
 
 
 @pytest.fixture(autouse=True)

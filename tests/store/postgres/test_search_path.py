@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 import psycopg
 import pytest
 import shop
+from support.allowed_warnings import allows
 from support.postgres_commands import psql
 
 from effectlog import EffectLog, current_transaction, durable_task, effect
@@ -227,6 +228,7 @@ async def test_no_command_calls_any_of_it(attacked: str) -> None:
 
 
 @pytest.mark.parametrize("pooler", ["none", "transaction"])
+@allows("purge")
 async def test_no_log_calls_any_of_it_and_effects_and_callers_keep_their_path(
     attacked: str, pooler: str
 ) -> None:

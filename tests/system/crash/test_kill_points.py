@@ -6,9 +6,12 @@ from typing import Any, NamedTuple
 
 import crash_tasks
 import pytest
+from support.allowed_warnings import allows
 
 from effectlog import Applied, EffectLog, RunHeld
 from effectlog.testing.destinations import CountingDestination
+
+pytestmark = allows("no-key")
 
 
 class Expected(NamedTuple):

@@ -11,12 +11,15 @@ from typing import Any
 import crash_tasks
 import pytest
 from jumping_clock import JumpingClock
+from support.allowed_warnings import allows
 from support.platforms import NO_FORK, kill, not_on_windows
 from support.polling import eventually
 
 from effectlog import EffectLog, RunHeld
 from effectlog.store.sqlite import SqliteStore
 from effectlog.testing.destinations import CountingDestination
+
+pytestmark = allows("no-key")
 
 SOON = 10.0
 """Seconds, on a busy machine; leases end after 30."""

@@ -8,12 +8,15 @@ import time
 from pathlib import Path
 
 import pytest
+from support.allowed_warnings import allows
 from support.polling import eventually
 
 from effectlog import AttemptOutcome, EffectLog, Retry, durable_task, effect
 from effectlog.clock import SystemClock
 from effectlog.store.sqlite.liveness import NoLiveness
 from effectlog.store.sqlite.store import SqliteStore
+
+pytestmark = allows("no-key")
 
 TEN_MINUTES = 600.0
 requested: list[str] = []

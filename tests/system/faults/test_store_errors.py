@@ -12,18 +12,19 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.polling import eventually
 
-from effectlog import EffectLog, JsonCodec, RunState, durable_task, effect
-from effectlog._core.worker.lease_renewal import attempts_at
+from effectlog import EffectLog, RunState, durable_task, effect
 from effectlog.errors import StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
 from effectlog.store.sqlite.connection import translated
 from effectlog.store.sqlite.store import SqliteStore
+
+pytestmark = allows("not-durable")
 
 WORKER = """
 import asyncio, logging, sys
@@ -102,8 +103,8 @@ def test_what_the_system_refuses_is_the_stores_trouble(code: int) -> None:
 @pytest.mark.slow
 @pytest.mark.paced
 @pytest.mark.parametrize("behind_a_record", [False, True])
-async def test_a_lease_that_the_store_did_not_renew_is_not_blamed_on_the_process(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, behind_a_record: bool
+async def test_a_lease_that_the_store_did_not_renew_is_logged_with_the_stores_error(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, behind_a_record: bool
 ) -> None:
     """Behind a record that is being retried, the renewal itself has not failed when the lease runs out."""
     began, locked = asyncio.Event(), asyncio.Event()
@@ -128,12 +129,6 @@ async def test_a_lease_that_the_store_did_not_renew_is_not_blamed_on_the_process
     async with EffectLog(store, lease=1.2, check_store=False) as log, log.worker():
         run = await log.enqueue(outlasts_its_lease)
         await asyncio.wait_for(began.wait(), 10)
-        owner, lapsed = attempts_at(run.id)[0].lease.owner, store.lapsed
-
-        async def lapsed_once_the_trouble_is_forgotten(dead: frozenset[str]) -> Any:
-            return [] if owner.store_trouble() else await lapsed(dead)
-
-        monkeypatch.setattr(store, "lapsed", lapsed_once_the_trouble_is_forgotten)
         with closing(sqlite3.connect(path, isolation_level=None)) as connection:
             connection.execute("BEGIN IMMEDIATE")
             locked.set()
@@ -141,24 +136,6 @@ async def test_a_lease_that_the_store_did_not_renew_is_not_blamed_on_the_process
             connection.execute("ROLLBACK")
         (told,) = [text for text in caplog.messages if "no longer owns its run" in text]
         await run.result(20)
-        lost = (await run.record()).attempts[0].error
-    assert "the store did not renew it" in told
-    assert "locked by another connection" in told
-    assert "interpreter lock" not in told
-    assert lost is not None
-    assert "locked by another connection" in lost.message, "who takes over in the same process knows it too"
-
-
-def test_a_process_that_was_late_itself_does_not_blame_the_store() -> None:
-    from effectlog._core.engine.engine import Runtime
-    from effectlog._core.keys import Seals
-    from effectlog._core.worker.lease_renewal import Owner
-
-    engine: Any = None  # Never asked for anything.
-    owner = Owner(Runtime(engine, JsonCodec(), Seals(), 100, lease=0.3, heartbeat=0.1), "w")
-    owner._refused, owner._refused_until = "locked", time.monotonic() + 60
-    assert owner.store_trouble() == "locked"
-    owner._looked_at -= 1.0
-    assert owner.store_trouble() == ""
-    owner._look()
-    assert owner.store_trouble() == "", "it was late, and came back"
+    assert "the lease of 1.2 s ran out" in told
+    (outage,) = [text for text in caplog.messages if "the store can't be used" in text]
+    assert "locked by another connection" in outage

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import fault_app
 import pytest
+from support.allowed_warnings import allows
 from support.fault_processes import Crew, judge, left, whole, write_locked
 from support.polling import eventually
 
@@ -22,6 +23,8 @@ from effectlog import EffectLog, Retry, StoreError, durable_task, effect
 from effectlog.store.sqlite import store as sqlite
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing import CountingDestination, MovableClock
+
+pytestmark = allows("not-durable")
 
 BUSY_TIMEOUT = 0.2
 requested: list[str] = []

@@ -12,10 +12,13 @@ from typing import Any
 import asyncpg
 import pytest
 from support import damage
+from support.allowed_warnings import allows
 
 from effectlog import EffectLog
 from effectlog.codec import JsonCodec
 from effectlog.store.postgres.store import PostgresStore
+
+pytestmark = allows("no-key")
 
 VALUES = {
     "text": ("cut {", "", None),

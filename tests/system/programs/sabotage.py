@@ -14,19 +14,19 @@ async def send_again(call, effect) -> list[str]:
 
 
 SABOTAGES = {
-    "no-divergence-check": ("effects.divergence", "missed_steps", lambda *_, **__: []),
+    "no-divergence-check": ("effects.determinism.divergence", "missed_steps", lambda *_, **__: []),
     "refused-resend-is-not-sent": ("effects.after_error", "follows_lost_answer", lambda _: False),
-    "runs-are-no-steps": ("effects.earlier_steps.EarlierSteps", "_runs", lambda *_: ()),
-    "runs-need-no-approval": ("effects.divergence", "ask_about_step", lambda *_: None),
-    "no-replay-of-refusals": ("effects.fail_over", "_unlifted", lambda _: ()),
+    "runs-are-no-steps": ("effects.determinism.earlier_steps.EarlierSteps", "_runs", lambda *_: ()),
+    "runs-need-no-approval": ("effects.determinism.divergence", "ask_about_step", lambda *_: None),
+    "no-replay-of-refusals": ("effects.determinism.fail_over", "_unlifted", lambda _: ()),
     "no-replay-of-results": ("effects.call.Call", "replay", send_again),
     "every-doubt-is-resent": ("effects.doubt_policy", "decide", lambda *_, **__: doubt_policy.Resend()),
 }
 """A module or class in ``_core``, one of its functions, and what replaces that."""
 LENT_SABOTAGES = {
-    "other-values-only-warn": ("effects.divergence", "_to_approve", lambda *_: None),
+    "other-values-only-warn": ("effects.determinism.divergence", "_to_approve", lambda *_: None),
     "doubts-are-failures": (
-        "effects.earlier_steps",
+        "effects.determinism.earlier_steps",
         "may_be_applied",
         lambda _, effect: effect.result is not None,
     ),

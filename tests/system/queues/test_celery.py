@@ -209,7 +209,7 @@ def automatic(order):
 """
 
 
-def test_retry_inside_a_durable_task_warns_and_autoretry_around_it_works(broker: Broker) -> None:
+def test_retry_inside_a_durable_task_schedules_nothing_and_autoretry_around_it_works(broker: Broker) -> None:
     broker.shop.append("tasks.py", RETRIES_INSIDE)
     broker.worker()
     for task, deliveries in (("inside", 1), ("automatic", 4)):
@@ -217,4 +217,3 @@ def test_retry_inside_a_durable_task_warns_and_autoretry_around_it_works(broker:
         broker.result(key, "FAILURE")
         assert broker.shop.output().count(f"began {key}") == deliveries
     assert len(broker.shop.requests("charge declined")) == 4
-    assert len(re.findall(r"tasks.py:\d+: EffectLogWarning: Celery's retry", broker.shop.output())) == 1

@@ -15,6 +15,7 @@ from pathlib import Path
 import anyio
 import pytest
 from support import side_by_side as shop
+from support.allowed_warnings import allows
 from support.polling import eventually
 from support.side_by_side import (
     A_MOMENT,
@@ -49,6 +50,8 @@ from effectlog import (
     durable_task,
     effect,
 )
+
+pytestmark = allows("caught-doubt")
 
 Asked = Callable[..., Awaitable[list[QuestionRecord]]]
 Reached = Callable[..., Awaitable[RunRecord]]

@@ -10,6 +10,7 @@ from typing import Any
 import anyio
 import pytest
 from support import side_by_side as shop
+from support.allowed_warnings import allows
 from support.side_by_side import (
     A_MOMENT,
     AGAIN,
@@ -33,6 +34,8 @@ from effectlog import (
     durable_task,
     effect,
 )
+
+pytestmark = allows("caught-doubt", "no-key")
 
 Reached = Callable[..., Awaitable[RunRecord]]
 

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from support import side_by_side as shop
+from support.allowed_warnings import allows
 from support.side_by_side import (
     A_MOMENT,
     AGAIN,
@@ -41,6 +42,8 @@ from effectlog import (
 )
 from effectlog.store.from_url import resolve_store
 from effectlog.testing.crash_points import Boundary, stopping
+
+pytestmark = allows("fallback-in-doubt", "key-reused")
 
 Asked = Callable[..., Awaitable[list[QuestionRecord]]]
 Reached = Callable[..., Awaitable[RunRecord]]

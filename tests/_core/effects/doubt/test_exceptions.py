@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 import stripe
 import tenacity
+from support.allowed_warnings import allows
 
 from effectlog import (
     EffectFailed,
@@ -246,6 +247,7 @@ async def test_a_final_stripe_decline_is_a_card_error_at_first_and_on_replay(
     assert [attempt.outcome for attempt in (await run.record()).attempts] == ["error", "succeeded"]
 
 
+@allows("final-after-doubt")
 async def test_a_final_error_after_a_lost_answer_keeps_the_doubt_as_evidence(
     log: EffectLog, play: Any
 ) -> None:

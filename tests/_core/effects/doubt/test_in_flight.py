@@ -8,6 +8,7 @@ from itertools import pairwise
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.polling import eventually
 
 from effectlog import EffectLog, Retry, durable_task, effect, operation_id
@@ -16,6 +17,8 @@ from effectlog._core.effects import after_error
 from effectlog._core.effects.doubt_policy import in_flight_again
 from effectlog.destinations import Verdict
 from effectlog.testing.destinations import KINDS, CountingDestination, Fault, send
+
+pytestmark = allows("no-key")
 
 bank: list[CountingDestination] = []
 

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.platforms import QUOTE
 from support.polling import eventually, eventually_sync
 from support.terminal import Terminal
@@ -23,6 +24,8 @@ from effectlog import (
     durable_task,
     effect,
 )
+
+pytestmark = allows("no-key")
 
 BANK = Destination("bank/v2", account="live", look_up="search for the reference", retention=3600)
 OTHER = BANK.replace(account="test")

@@ -11,6 +11,7 @@ from typing import Any
 import httpx
 import pytest
 from support import peers
+from support.allowed_warnings import take_unraised
 
 from effectlog import (
     Destination,
@@ -104,6 +105,7 @@ async def test_no_warning_raises_into_the_body(
 ) -> None:
     await log.run(task_of(**options), 1)  # The suite turns warnings into errors.
     assert caplog.text.count("own_key=True") == 1
+    assert take_unraised() == ["no-key"]
 
 
 async def test_a_resend_without_a_policy_warns_once_and_names_no_id(

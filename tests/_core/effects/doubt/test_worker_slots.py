@@ -7,11 +7,14 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.ghost import paused
 
 from effectlog import Applied, Destination, EffectLog, NotApplied, Retry, Unknown, durable_task, effect
 from effectlog._base.contract import Verdict
 from effectlog.store import commands as c
+
+pytestmark = allows("no-key")
 
 Until = Any
 AMPLE = 1.5

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.polling import eventually
 
 from effectlog import (
@@ -26,6 +27,8 @@ from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.registry import _tasks
 from effectlog._core.worker import outcome
 from effectlog.store import commands as c
+
+pytestmark = allows("no-key")
 
 sent: list[str] = []
 

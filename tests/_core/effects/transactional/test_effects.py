@@ -9,6 +9,7 @@ from typing import Any
 
 import asyncpg
 import pytest
+from support.allowed_warnings import allows
 from support.orders import (
     aorder,
     insert,
@@ -90,6 +91,7 @@ async def test_an_exception_takes_the_writes_back_and_leaves_no_doubt(effect_url
     assert (record.effects[0].state, record.effects[0].in_doubt) == (EffectState.FAILED, False)
 
 
+@allows("unstored-result")
 async def test_a_result_that_cannot_be_stored_keeps_the_writes(effect_url: str) -> None:
     async with EffectLog(effect_url, max_value_bytes=200) as log:
         with pytest.raises(RunFailed, match="the result of task"):

@@ -11,6 +11,7 @@ from typing import Any
 
 import psycopg
 import pytest
+from support.allowed_warnings import take_unraised
 from support.orders import books, is_awaited, orders
 from support.polling import eventually
 from support.postgres_commands import psql
@@ -99,6 +100,7 @@ async def test_a_function_that_commits_and_begins_again_causes_a_warning(
         await log.run(PLAIN[is_awaited(either_url)], INSERT, *(["COMMIT", "BEGIN"] if restarts else []))
     assert ("ended its transaction and began another" in caplog.text) == restarts
     assert await orders(either_url) == ["a"]
+    assert take_unraised() == ["restarted-transaction"] * restarts
 
 
 async def test_a_function_that_has_rolled_back_is_not_recorded_as_completed(either_url: str) -> None:

@@ -4,21 +4,19 @@ beginning."""
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import threading
 import time
-import warnings
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.polling import eventually
 
 from effectlog import (
     AttemptOutcome,
     ConfigurationError,
-    Destination,
     EffectLog,
     EffectLogWarning,
     MarkKind,
@@ -162,9 +160,8 @@ async def test_a_sleep_keeps_its_recorded_end_when_the_duration_changes(
         before = (await run.record()).marks
         declared[0] = 7200.0
         movable_clock.advance(3601.0)
-        with pytest.warns(EffectLogWarning, match="its recorded end is kept"):
-            async with log.worker():
-                assert await run.result(10) == 7200.0
+        async with log.worker():
+            assert await run.result(10) == 7200.0
         assert (await run.record()).marks == before
 
 
@@ -308,6 +305,7 @@ async def refuses(what: str) -> None:
         ("eleven years", "more than ten years"),
     ],
 )
+@allows("wait-key-reused")
 async def test_an_invalid_sleep_is_refused_with_advice(tmp_path: Path, what: str, says: str) -> None:
     async with EffectLog(tmp_path / "runs.db") as log:
         with pytest.raises((RunFailed, ConfigurationError), match=says):
@@ -418,30 +416,3 @@ async def test_an_asyncio_task_started_inside_an_effect_does_not_prevent_parking
     await asyncio.gather(*keepers, return_exceptions=True)
     keepers.clear()
     assert seen == ["opened"]
-
-
-PROVIDER = Destination("provider", on_repeat="replays", retention=timedelta(days=1))
-
-
-@effect(key="charge", destination=PROVIDER)
-async def charge() -> None:
-    raise ConnectionError("no answer")
-
-
-@durable_task(name="sleeps longer than a key lives")
-async def sleeps_over_a_doubt(days: float) -> None:
-    with contextlib.suppress(ConnectionError):
-        await charge()
-    await sleep("long", timedelta(days=days))
-
-
-async def test_a_sleep_past_a_doubts_send_horizon_warns_before_parking(
-    tmp_path: Path, movable_clock: MovableClock, caplog: pytest.LogCaptureFixture
-) -> None:
-    async with EffectLog(SqliteStore(tmp_path / "runs.db", clock=movable_clock)) as log, log.worker():
-        for days, told in ((0.5, 0), (2, 1)):
-            caplog.clear()
-            with warnings.catch_warnings(record=True) as warned:
-                warnings.simplefilter("always")
-                await in_state(await log.enqueue(sleeps_over_a_doubt, days), RunState.WAITING)
-            assert len([one for one in warned if "may forget the request's key" in str(one.message)]) == told

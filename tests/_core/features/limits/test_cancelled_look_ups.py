@@ -7,12 +7,15 @@ import uuid
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.ghost import paused
 from support.on_each_store import log, reached, store
 from support.providers import task
 
 from effectlog import Applied, Destination, EffectLog, NotApplied, Rate, Run, current_attempt, effect
 from effectlog.store import commands as c
+
+pytestmark = allows("another-way")
 
 __all__ = ["log", "store"]
 

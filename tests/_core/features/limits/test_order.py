@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from support.on_each_store import log, reached, store
 
-from effectlog import Destination, EffectLog, EffectLogWarning, MarkKind, Rate, RunState, durable_task, effect
+from effectlog import Destination, EffectLog, MarkKind, Rate, RunState, durable_task, effect
 from effectlog._base.model import AttemptOutcome
 from effectlog._core.decorators.registry import rank_of
 from effectlog._core.decorators.task import spec_of
@@ -47,7 +47,6 @@ async def slots(log: EffectLog, task: Any, runs: int, **worker: Any) -> list[dat
 
 @on_sqlite
 @pytest.mark.parametrize(("lowest", "low", "high"), [(0, 0, 10), (-10, -10, 0), (-10, 0, 10), (5, 5, 10)])
-@pytest.mark.filterwarnings("ignore:.*task bulk .*behind lower priorities")
 async def test_the_worker_of_an_urgent_queue_passes_the_parked_runs(
     log: EffectLog, lowest: int, low: int, high: int
 ) -> None:
@@ -72,8 +71,7 @@ def test_many_chores_lift_an_ordinary_task_no_more_than_one() -> None:
 @on_sqlite
 async def test_a_fair_task_frees_its_slot_in_a_pause_that_the_destination_asks_for(log: EffectLog) -> None:
     await log._engine.commit(c.SlowDownAll(DESTINATIONS["quick"].limit_name, 50))
-    with pytest.warns(EffectLogWarning, match="asked for a pause"):
-        assert await slots(log, mailer("fair", "quick", fair_key="{tenant}", concurrency=20), 1)
+    assert await slots(log, mailer("fair", "quick", fair_key="{tenant}", concurrency=20), 1)
 
 
 async def test_an_urgent_run_is_first_after_a_pause(log: EffectLog) -> None:
@@ -103,30 +101,19 @@ async def test_an_urgent_run_is_brought_forward_from_behind_ten_thousand(log: Ef
 
 
 @on_sqlite
-async def test_a_third_priority_warns_once_if_it_cannot_pass(log: EffectLog) -> None:
-    _, middle, top = (mailer(f"level {level}", priority=level) for level in (-1, 0, 1))
-    await slots(log, middle, 10)
-    with pytest.warns(EffectLogWarning, match="level 1 .* rare mail, possibly behind lower") as warned:
-        await slots(log, top, 10)
-    assert [one.filename for one in warned] == [__file__]
-
-
-@on_sqlite
 @pytest.mark.parametrize(
-    ("rate", "options", "advice"),
+    ("rate", "options"),
     [
-        ("slow", {}, "concurrency=1 or less"),
-        ("slow", {"concurrency": 2}, "concurrency=1 or less"),
-        ("rare", {"concurrency": 1}, "a few seconds"),
-        ("slow", {"concurrency": 1, "timeout": 40}, "a tenth of its timeout="),
+        ("slow", {}),
+        ("slow", {"concurrency": 2}),
+        ("rare", {"concurrency": 1}),
+        ("slow", {"concurrency": 1, "timeout": 40}),
     ],
 )
-async def test_a_fair_task_that_parks_warns_once(
-    log: EffectLog, rate: str, options: dict[str, int], advice: str
+async def test_a_fair_task_parks_if_its_runs_are_many_or_the_wait_is_long(
+    log: EffectLog, rate: str, options: dict[str, int]
 ) -> None:
-    with pytest.warns(EffectLogWarning, match=f"fair_key= has no effect.*{advice}") as warned:
-        assert len(await slots(log, mailer("fair", rate, fair_key="{tenant}", **options), 4)) == 3
-    assert [one.filename for one in warned] == [__file__]
+    assert len(await slots(log, mailer("fair", rate, fair_key="{tenant}", **options), 4)) == 3
 
 
 @on_sqlite

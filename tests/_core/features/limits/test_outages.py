@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.dict_store import DictStore
 from support.new_store import new_store
 from support.on_each_store import reached
@@ -30,6 +31,8 @@ from effectlog._core.features.limits.upkeep import tidy_limits
 from effectlog.store import commands as c
 from effectlog.store.sqlite import SqliteStore
 from effectlog.testing import MovableClock
+
+pytestmark = allows("no-key")
 
 BANK = Destination("bank with outages", pause_after=3)
 ONCE = Retry(max_attempts=1)

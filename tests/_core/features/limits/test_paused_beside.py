@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.new_store import new_store
 from support.on_each_store import reached
 from support.side_by_side import until
@@ -16,6 +17,8 @@ from effectlog._core.attempt import concurrent_work
 from effectlog.store import commands as c
 from effectlog.store.sqlite import SqliteStore
 from effectlog.testing import MovableClock
+
+pytestmark = allows("no-key")
 
 BANK, POST = Destination("bank beside"), Destination("post beside")
 sent: list[str] = []

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.failing_store import FailingStore, holds
 from support.own_log import log
 from support.polling import eventually
@@ -29,6 +30,8 @@ from effectlog import (
     effect,
 )
 from effectlog.destinations import STRIPE
+
+pytestmark = allows("no-key")
 
 __all__ = ["log"]
 
@@ -159,6 +162,7 @@ async def catch() -> str:
         return f"another way, because of {error}"
 
 
+@allows("caught-doubt")
 async def test_the_body_gets_the_clients_own_exception(log: EffectLog) -> None:
     answers["caught"] = [TooManyRequestsError(429, "60")]
     async with asyncio.timeout(20), log.worker(tasks=[catch]):

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.terminal import Terminal
 
 from effectlog import (
@@ -23,6 +24,8 @@ from effectlog import (
 )
 from effectlog.store import commands as c
 from effectlog.store.sqlite import SqliteStore
+
+pytestmark = allows("no-key")
 
 SLOW = Destination("slow", account="live", rate=Rate(1, per=30))
 """No second request is due before the test is over."""

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.on_each_store import reached
 
 from effectlog import (
@@ -294,6 +295,7 @@ async def test_a_call_that_tries_a_recorded_failure_again_warns(log: EffectLog) 
     assert ([one.filename for one in warned], sent) == ([__file__], ["charge", "mail", "report"])
 
 
+@allows("kept-failure")
 async def test_a_recorded_failure_is_not_tried_again_beside_its_fallback(log: EffectLog) -> None:
     caught = []
 
@@ -309,6 +311,7 @@ async def test_a_recorded_failure_is_not_tried_again_beside_its_fallback(log: Ef
     assert ["is a replay" in notes(one) for one in caught] == [False, True]
 
 
+@allows("kept-failure")
 async def test_a_parked_caller_gets_the_failure_that_it_waited_for(log: EffectLog) -> None:
     async def waits() -> str:
         await go()

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.dict_store import Database, DictStore
 from support.on_each_store import asked, reached
 from support.polling import eventually
@@ -38,6 +39,8 @@ from effectlog import (
 from effectlog.codec import JsonCodec
 from effectlog.store.sqlite import SqliteStore
 from effectlog.testing import MovableClock
+
+pytestmark = allows("no-key")
 
 ONE_TRY = Retry(max_attempts=1, delay=0)
 done: list[str] = []
@@ -264,6 +267,7 @@ async def test_what_the_body_has_undone_in_part_is_a_question(log: EffectLog) ->
     assert "the run itself made refund:ch_100, with other arguments" in question.text
 
 
+@allows("another-way")
 async def test_a_clean_up_before_the_effect_completed_is_a_question(log: EffectLog) -> None:
     @durable_task(name="undo.cleans up", on_failure="undo", retry=Retry(max_attempts=2, delay=0))
     async def cleans_up() -> None:
@@ -284,6 +288,7 @@ async def test_a_clean_up_before_the_effect_completed_is_a_question(log: EffectL
 
 
 @pytest.mark.parametrize("storable", [True, False])
+@allows("unstored-result")
 async def test_a_result_that_fits_no_key_is_undone_and_one_that_is_missing_is_a_question(
     log: EffectLog, storable: bool
 ) -> None:
@@ -494,6 +499,7 @@ async def test_even_a_resendable_doubt_holds_the_run_and_is_undone_if_it_happene
     assert done == (BOTH_UNDONE if happened else ["flight", "undo flight"])
 
 
+@allows("another-way")
 async def test_a_run_goes_on_if_one_of_its_doubts_was_applied(log: EffectLog) -> None:
     @durable_task(name="undo.two doubts", on_failure="undo", retry=ONE_TRY)
     async def two_doubts() -> None:
@@ -564,6 +570,7 @@ async def test_a_final_failure_stops_the_undo_and_a_retry_continues_with_the_res
     }
 
 
+@allows("purge")
 async def test_an_undo_in_doubt_follows_its_own_policy(log: EffectLog) -> None:
     trouble.update({"car": RefusedError(), "undo hotel": ConnectionResetError()})
     run = await failed(log, trip)

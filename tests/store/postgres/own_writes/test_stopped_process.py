@@ -10,11 +10,14 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from paused_shop import ends_at_once, one_at_a_time, posts, waits_at_a
+from support.allowed_warnings import allows
 from support.postgres_commands import do, psql, running, start
 from support.stopping import stopping
 
 from effectlog import EffectLog, StoreError
 from effectlog.store.postgres.own_writes.durable_commit import KEEPS_A_RUN
+
+pytestmark = allows("no-key")
 
 if TYPE_CHECKING:
     from effectlog.store.postgres.connection import Connection

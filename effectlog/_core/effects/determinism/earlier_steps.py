@@ -19,8 +19,8 @@ from effectlog._base.model import MAIL, NEEDS_CALL, EffectState, MarkKind, Polic
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stop import Unable
 from effectlog._core.decorators.registry import is_alert, registered
-from effectlog._core.effects.divergence_rule import START, Intent, Place, Step
-from effectlog._core.effects.tries import may_be_applied
+from effectlog._core.effects.determinism.divergence_rule import START, Intent, Place, Step
+from effectlog._core.effects.determinism.tries import may_be_applied
 from effectlog._core.features.once.marks import joined_keys
 from effectlog.errors import StoreError
 from effectlog.store import commands as c

@@ -7,27 +7,24 @@ of them count. A first attempt never comes here.
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from effectlog._base.user_warnings import warn
+from effectlog._base.user_warnings import coded, log_warning, warn
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_loop, running_task
 from effectlog._core.attempt.concurrent_work import POOL_DELAY, others_at_work
 from effectlog._core.attempt.writes import post_mark
 from effectlog._core.effects.call_state import CallState
-from effectlog._core.effects.divergence_rule import MOST_NAMED, Place, Step, missed_steps
-from effectlog._core.effects.earlier_steps import EarlierSteps, run_step, way_mark, way_marks
-from effectlog._core.effects.fail_over import check_request, latest_refusal
-from effectlog._core.effects.lost_answers import earlier_error
+from effectlog._core.effects.determinism.divergence_rule import MOST_NAMED, Place, Step, missed_steps
+from effectlog._core.effects.determinism.earlier_steps import EarlierSteps, run_step, way_mark, way_marks
+from effectlog._core.effects.determinism.fail_over import check_request, latest_refusal
+from effectlog._core.effects.determinism.lost_answers import earlier_error
+from effectlog._core.effects.determinism.tries import conflict
 from effectlog._core.effects.sync_or_async import Operation, Sleep
-from effectlog._core.effects.tries import conflict
 from effectlog._core.features.approvals.ask import ask_about_step, ask_first, is_rejected
 from effectlog.errors import EffectRejected
 from effectlog.store.rows import MarkRow
-
-logger = logging.getLogger("effectlog")
 
 CURES = (
     "Make every attempt go the same way: declare a fail-over's error in final=, reverse work by undo=, keep a "
@@ -167,9 +164,9 @@ def _report(attempt: Attempt, key: str, name: str, what: str, missed: Sequence[S
         + ("A person has approved that" if task.holds_divergence else CURES)
     )
     if not task.holds_divergence and attempt.runtime.is_first("another way", task.name, name):
-        warn(message, None if attempt.body.is_caller else task.function, **extra)
+        warn("another-way", message, None if attempt.body.is_caller else task.function, **extra)
     else:
-        logger.warning("effectlog: %s", message, extra=extra)
+        log_warning(coded("another-way", message), extra)
     attempt.journal.earlier_steps.note_reported(key)
     evidence = json.dumps([what, missed[0].what, missed[0].key])
     post_mark(attempt, way_mark(attempt, "diverged", key, evidence=evidence))

@@ -15,7 +15,7 @@ from sqlalchemy import create_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, MappedAsDataclass, Session, mapped_column
 
 from effectlog import EffectLog, EffectLogWarning, Retry, durable_task, effect
-from effectlog._core.effects import changed_arguments
+from effectlog._core.checks import changed_arguments
 
 WARNING = "changed its argument 'order'"
 

@@ -73,11 +73,10 @@ def _warn(attempt: Attempt, call: EffectCall, key: str, other: Unanswered) -> No
     if attempt.runtime.is_first("fallback", call.spec.name):
         beside = sys.exception() is None  # Then the stack may have no line of the user's.
         warn(
-            f"effect {call.spec.name} starts in the 'except' block that handles an error or a timeout of "
-            f"effect {key!r} ({other.name}) of run {attempt.run_id}, which may have been applied. If it is a "
-            "fallback, both may happen: catch only errors that prove a failure, and declare them in "
-            "not_applied= or final=. If it does no harm, as an alert, declare it with after_doubt=True, or "
-            "call it after the block",
+            "fallback-in-doubt",
+            f"effect {call.spec.name} starts in the 'except' block that handles an error or a timeout of effect "
+            f"{key!r} ({other.name}) of run {attempt.run_id}, which may have been applied. Fall back only after an "
+            "error in not_applied= or final=. Declare a harmless effect, such as an alert, with after_doubt=True",
             call.function if beside else None,
             **attempt.extra,
         )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from effectlog._core.effects.fail_over_rule import Failure, Step, decide
+from effectlog._core.effects.determinism.fail_over_rule import Failure, Step, decide
 
 CASES = {
     # What the attempt did, in order. "a!" is a refusal of a, "a?" another error, and "b" an applied step.

@@ -159,8 +159,8 @@ SHAPES = {
 def impatient(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> None:
     """Where a step is really missing, concurrent work needs no time to reach it."""
     if "shape" in request.fixturenames:
-        monkeypatch.setattr("effectlog._core.effects.divergence._BEFORE_ASKING", 0.0)
-        monkeypatch.setattr("effectlog._core.effects.divergence._BEFORE_WARNING", 0.0)
+        monkeypatch.setattr("effectlog._core.effects.determinism.divergence._BEFORE_ASKING", 0.0)
+        monkeypatch.setattr("effectlog._core.effects.determinism.divergence._BEFORE_WARNING", 0.0)
         monkeypatch.setattr("effectlog._core.attempt.concurrent_work.STALLED_AFTER", 0.0)
 
 
@@ -213,7 +213,7 @@ async def test_a_branch_warns_once_its_sibling_has_ended(
         await asyncio.gather(order(), asyncio.sleep(0.1))  # The sibling's work outlasts a pool's delay.
         current.interrupt()
 
-    monkeypatch.setattr("effectlog._core.effects.divergence._BEFORE_WARNING", 30.0)
+    monkeypatch.setattr("effectlog._core.effects.determinism.divergence._BEFORE_WARNING", 30.0)
     await log.run(task(both))
     assert [applied for _, _, applied in alarms] == [["old"]]
 
@@ -342,8 +342,8 @@ async def test_the_fallback_of_a_rejected_sibling_is_no_other_way(
         await asyncio.gather(pay_out(), refund_or_apologise())
 
     # A busy machine may take long to replay the sibling.
-    monkeypatch.setattr("effectlog._core.effects.divergence._BEFORE_WARNING", 30.0)
-    monkeypatch.setattr("effectlog._core.effects.divergence._BEFORE_ASKING", 30.0)
+    monkeypatch.setattr("effectlog._core.effects.determinism.divergence._BEFORE_WARNING", 30.0)
+    monkeypatch.setattr("effectlog._core.effects.determinism.divergence._BEFORE_ASKING", 30.0)
     with pytest.raises(RunHeld) as held:
         await log.run(pays := task(both, key="order", on_divergence=mode))
     await log.reject(held.value.run_id, "refund", by="Ada")
@@ -542,7 +542,7 @@ async def test_nothing_is_sent_while_the_earlier_runs_cannot_be_read(
 
     monkeypatch.setattr("effectlog._core.worker.outcome.GIVE_BACK_DELAY", 0.0)
     with monkeypatch.context() as patch:
-        patch.setattr("effectlog._core.effects.earlier_steps._read_children", away)
+        patch.setattr("effectlog._core.effects.determinism.earlier_steps._read_children", away)
         question = await question_of(log, holding(lambda: refunds(sender)))
     record = await (await log.get_run(question.run_id)).record()
     assert [one.outcome for one in record.attempts] == ["error", "released", "held"]

@@ -27,12 +27,12 @@ from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.writes import post_mark
 from effectlog._core.context import in_task_body
 from effectlog._core.effects.call_state import CallState
-from effectlog._core.effects.earlier_steps import way_mark
+from effectlog._core.effects.determinism.earlier_steps import way_mark
+from effectlog._core.effects.determinism.fail_over_rule import Decision, Failure, Step, decide
+from effectlog._core.effects.determinism.fallbacks import handled_error
+from effectlog._core.effects.determinism.lost_answers import encoded
 from effectlog._core.effects.error_fields import as_raised
-from effectlog._core.effects.fail_over_rule import Decision, Failure, Step, decide
-from effectlog._core.effects.fallbacks import handled_error
 from effectlog._core.effects.loaded_rows import loaded
-from effectlog._core.effects.lost_answers import encoded
 from effectlog._core.effects.sync_or_async import Sleep
 from effectlog.errors import EffectLogError
 from effectlog.store import commands as c

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from effectlog._core.effects.divergence_rule import Intent, Step, missed_steps
+from effectlog._core.effects.determinism.divergence_rule import Intent, Step, missed_steps
 
 RESEND = {"tried": (1, 5)}
 FOLLOWED = RESEND | {"followed": True}

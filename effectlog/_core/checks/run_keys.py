@@ -1,9 +1,10 @@
-"""Notices a task that has lost its run keys, because it was moved or renamed, or its ``key=`` has changed."""
+"""Warns of a run key that lacks its id, and of a task that has lost its keys by a new name or ``key=``."""
 
 from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -12,7 +13,7 @@ from effectlog._base.printable import shown
 from effectlog._base.user_warnings import warn, without_keys
 from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.spec import TaskSpec
-from effectlog._core.engine.engine import Engine
+from effectlog._core.engine.engine import Engine, Runtime
 from effectlog.codec.json_codec import plain_members
 from effectlog.errors import StoreError
 from effectlog.store.commands import CreateRuns
@@ -20,6 +21,21 @@ from effectlog.store.rules.undo import PREFIX
 
 _PATIENCE = 1.0
 """Seconds that a new run waits for the check. The caller's transaction may hold the only connection."""
+_NONE = re.compile(r"(?<![A-Za-z0-9])None(?![A-Za-z0-9])")
+
+
+def check_repeat(runtime: Runtime, command: CreateRuns, run_id: str, task: TaskSpec | None) -> None:
+    """Warn of a repeated key that the caller has built from None. A template checks its own fields."""
+    key, template = command.idempotency_key or "", task.key if task else None
+    if not _NONE.search(key) or (template and template.fields and template.may_give(key, {})):
+        return
+    if runtime.is_first("none-in-key", command.scope):
+        warn(
+            "none-in-key",
+            f"a run key of {command.scope} has the part None, and belongs to run {run_id} already, so this call "
+            "counts as a repeat. If an id is missing, refuse such calls. If it is optional, filter this warning",
+            task.function if task else None,
+        )
 
 
 def may_have_moved(stored: str, task: TaskSpec) -> bool:
@@ -92,7 +108,7 @@ class MovedTasks:
     async def _compare(self, task: TaskSpec, command: CreateRuns) -> None:
         try:
             if problem := await self._engine.read(self._problem(task, command)):
-                warn(without_keys(problem), task.function, task=task.name)
+                warn("moved-task", without_keys(problem), task.function, task=task.name)
         except StoreError:
             return  # The next keyed run checks again.
         except Exception:  # noqa: S110 - a custom store's faulty read must not fail an enqueue
@@ -116,7 +132,6 @@ class MovedTasks:
             return ""
         return (
             f"task {task.name} is new to the store, which has runs of {', '.join(old)}. If it was moved or "
-            "renamed, it has lost those runs and their run keys, so a repeated key runs again: add "
-            f"aliases={json.dumps(old, ensure_ascii=False)} to its @durable_task. If it is another task, "
-            "do nothing, because only its first run warns"
+            f"renamed, add aliases={json.dumps(old, ensure_ascii=False)} to its @durable_task. If it is another "
+            "task, do nothing"
         )

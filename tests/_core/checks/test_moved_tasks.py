@@ -11,11 +11,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import take_unraised
 from support.on_each_store import log, store
 
 from effectlog import EffectLog, EffectLogWarning, durable_task
+from effectlog._core.checks import run_keys
 from effectlog._core.decorators.registry import _tasks
-from effectlog._core.runs import moved_tasks
 from effectlog.errors import StoreError
 from effectlog.store.sqlite import SqliteStore
 
@@ -97,6 +98,7 @@ async def test_a_transaction_that_has_written_gets_the_warning(log: EffectLog, s
 async def test_the_warning_fails_no_enqueue(log: EffectLog, caplog: pytest.LogCaptureFixture) -> None:
     await by_enqueue(log, await moved(log))  # Warnings are errors here.
     assert caplog.text.count("aliases=") == 1
+    assert take_unraised() == ["moved-task"]
 
 
 @pytest.mark.parametrize("case", ["alias", "name", "still declared", "known to the store"])
@@ -143,7 +145,7 @@ async def test_the_check_costs_one_read(tmp_path: Path, options: Any, reads: int
 async def test_a_read_that_fails_or_hangs_stops_no_enqueue(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: Any, reads: int
 ) -> None:
-    monkeypatch.setattr(moved_tasks, "_PATIENCE", 0.3 if isinstance(trouble, asyncio.Event) else 20.0)
+    monkeypatch.setattr(run_keys, "_PATIENCE", 0.3 if isinstance(trouble, asyncio.Event) else 20.0)
     sell, names = declared("new_home"), Names(tmp_path / "runs.db")
     names.trouble = trouble
     async with EffectLog(names) as log:

@@ -53,9 +53,10 @@ def _choose(attempt: Attempt, call: EffectCall) -> EffectCall:
     if effect.unsettled or declined or not attempt.task.ignore.issuperset(names):
         raise conflict(attempt, call.key, f"effect {call.key!r} with {other}", "it", call.key, names)
     attempt.warn(
-        call.key,
+        "other-try",
         f"effect {call.key!r} of run {attempt.run_id} was completed with {other}, so its result is replayed, "
         "and nothing is sent. Check that the call was a repeat, and not a second operation",
+        call.key,
     )
     return replace(call, spec=replace(call.spec, ignore=call.spec.ignore.union(names)))
 

@@ -1,0 +1,97 @@
+"""The checks around one effect call, in the order in which the protocol calls them."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+
+from effectlog._base.error_info import describe
+from effectlog._base.http_errors import error_status
+from effectlog._base.printable import counted
+from effectlog._base.user_warnings import is_first_in_process, warn
+from effectlog._core.attempt.body import running_loop
+from effectlog._core.checks import changed_arguments, no_key
+from effectlog._core.checks.declarations import past_horizon
+from effectlog._core.context import Request
+from effectlog._core.effects.call_state import CallState
+from effectlog._core.effects.determinism.lost_answers import encoded
+from effectlog.errors import CodecUnavailable
+
+_SHORTEST_SECRET = 8
+_BLOCKS_AFTER = 0.1
+"""Seconds that a sync effect must block other attempts on the event loop to cause a warning."""
+
+
+def before_replay(state: CallState) -> None:
+    attempt, key = state.attempt, state.call.key
+    if key in attempt.journal.answered:
+        attempt.warn(
+            "key-reused",
+            f"effect key {key!r} ({state.spec.name}) was used again in attempt {attempt.fence.attempt} of run "
+            f"{attempt.run_id}: the recorded result is returned and nothing is sent. If these are two "
+            "operations, add a parameter to the function and its key, with the first call's value as its default",
+            key,
+        )
+
+
+def before_request(state: CallState, *, resent: bool) -> None:
+    task, spec = state.attempt.task, state.spec
+    is_new = spec.destination is not None and is_first_in_process("retry-past-horizon", task.name, spec.name)
+    if is_new and (problem := past_horizon(spec, task.retry, f"task {task.name}")):
+        warn("retry-past-horizon", problem, task=task.name, effect=spec.name)
+    if resent:
+        no_key.check_resend(state)
+    state.watched = changed_arguments.watch(state)
+
+
+def after_return(state: CallState, request: Request, value: object, *, resent: bool) -> None:
+    no_key.check_return(state, request, resent=resent)
+    if not state.spec.transactional and (status := error_status(value)):
+        state.warn(
+            "error-response",
+            f"effect {state.spec.name} of run {state.attempt.run_id} returned a response with status {status}, "
+            "which is a success. Raise an error inside the effect, as response.raise_for_status() does",
+        )
+
+
+def after_error(state: CallState, request: Request, error: BaseException, *, resent: bool) -> None:
+    no_key.check_error(state, request, resent=resent)
+    for name in state.spec.ignore if state.attempt.task.ignore else ():
+        if _is_quoted(state, state.call.arguments.get(name), error):
+            state.warn(
+                "quoted-secret",
+                f"an error of effect {state.spec.name} quotes its ignored argument {name!r}, and run "
+                f"{state.attempt.run_id} stores that error. If it is a secret, raise another error 'from None'",
+                name,
+            )
+
+
+def _is_quoted(state: CallState, value: object, error: BaseException) -> bool:
+    if not isinstance(value, str) or len(value) < _SHORTEST_SECRET:
+        return False
+    stored = describe(error).traceback
+    with suppress(CodecUnavailable):
+        stored += repr(encoded(state, error))
+    return value in stored
+
+
+def after_call(state: CallState) -> None:
+    if state.watched:
+        changed_arguments.check_effect(state)
+
+
+def after_sync_call(state: CallState, began: float, credit: float) -> None:
+    """Warn if the call has blocked other runs' event loop. Retry delays and look-ups count too."""
+    attempt, effect, took = state.attempt, state.spec.name, time.monotonic() - began
+    if took < _BLOCKS_AFTER or running_loop() is None or is_first_in_process.is_past("blocks", effect):
+        return
+    others = len(attempt.host) - 1
+    took -= attempt.lease.pause_credit_blocking() - credit  # Don't blame user code for a suspended process.
+    if others and took >= _BLOCKS_AFTER and is_first_in_process("blocks", effect):
+        warn(
+            "sync-effect-blocks",
+            f"sync effect {effect} was called in async task {attempt.task.name} and blocked the worker's event "
+            f"loop for {took:.2f} s, so {counted(others, 'other run')} had to wait: make the effect 'async def', "
+            "call it by 'await asyncio.to_thread(...)', or make the task a plain 'def'",
+            **attempt.extra,
+        )
