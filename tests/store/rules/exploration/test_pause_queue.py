@@ -7,13 +7,12 @@ from store.rules.exploration.mutants import mutants_of, name_of
 from store.rules.exploration.pause_queue import BANK, Queue, search
 from store.rules.exploration.scopes import STOPPED
 from store.rules.exploration.search import Search
-from support.allowed_warnings import allows
 
 from effectlog._core.features.limits.outages import _note
 from effectlog.store import commands as c
 from effectlog.store.rules import rate_limits as rules
 
-pytestmark = [pytest.mark.slow, allows("no-key")]
+pytestmark = pytest.mark.slow
 
 
 def in_the_queue() -> str:
