@@ -54,12 +54,13 @@ async def test_answers_are_for_the_rows_that_the_plan_saw(
         wanted = Wanted(value_column="id")
         journal = await read_journal(log.run_service, DoubtFilter("bank/v1"), wanted)
         plan = make_plan(journal, [str(export)], "reference", wanted)
-        assert [answer.value for answer in plan.answers] == [1, 2, 3], "numbers, as it returns"
+        answers = sorted(plan.answers, key=lambda answer: answer.value)  # The runs began side by side.
+        assert [answer.value for answer in answers] == [1, 2, 3], "numbers, as it returns"
         await log.resolve(operation_id=ids[2], answer=Applied(99), by="webhook")
         told = await record(log.run_service, plan, by="ann", source="export.csv")
         assert told == Recorded(applied=2, changed=1)
         async with log.worker():
-            results = [await log.get_run(answer.run_id) for answer in plan.answers]
+            results = [await log.get_run(answer.run_id) for answer in answers]
             assert [await run.result(20) for run in results] == [1, 99, 3]
         effects = (await results[0].record()).effects
         assert (effects[0].resolved_by, effects[0].evidence) == ("ann", "export.csv: line 3")

@@ -78,6 +78,13 @@ STEADIED = {
     "test_the_parent_names_the_doubt_that_it_waits_for_and_the_whole_tree_is_cancelled",
 }
 """Tests whose earlier form fails on a busy machine. Today's form checks the same, and waits as needed."""
+DELETED = {
+    "test_a_block_that_has_not_ended_is_in_the_log_already",
+    "test_a_blocked_loop_warning_names_the_task_effect_and_duration",
+    "test_one_attempt_that_keeps_blocking_is_told_once",
+    "test_the_line_that_calls_retry_gets_one_warning",
+}
+"""Tests that ask for a deleted warning, which is no promise."""
 REWORDED = {
     "effectlog.engine.queue.": "effectlog.engine.batches.",
     **{
@@ -155,8 +162,12 @@ metrics name the effects of other tests, some of which have "secret" in their na
 REPLACED = {SECOND: REWORDED | ADVICE | MENDED, THIRD: REWORDED | ADVICE | MENDED, SIXTH: ADVICE}
 """For each released build, the pieces of its tests that are replaced before they run."""
 AS_BLIND_AS_THEN = """
-import collections, effectlog._base.user_warnings
-effectlog._base.user_warnings.unraised = collections.deque(maxlen=0)
+import collections
+from effectlog._base import user_warnings
+from effectlog._core.checks import declarations
+
+user_warnings.unraised = collections.deque(maxlen=0)
+declarations.warn_caller = user_warnings.warn
 """
 """The earlier tests passed although they warned, because an error filter didn't work."""
 ALWAYS_RUN = {SIXTH: ["tests/_core/effects/test_replay.py"]}
@@ -254,7 +265,9 @@ def test_it_passes_as_it_was(commit: str, tmp_path: Path) -> None:
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text, encoding="utf-8")
         changed += [
-            f"{name}::{function}" for function in changed_tests(text, today) if function not in STEADIED
+            f"{name}::{function}"
+            for function in changed_tests(text, today)
+            if function not in STEADIED | DELETED
         ]
     quick = "not long and not slow and not timed and not history"
     # What differs on purpose fails halfway, and another test would be blamed for the log that it leaves open.

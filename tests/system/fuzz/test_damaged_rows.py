@@ -14,9 +14,12 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 from support import damage
+from support.allowed_warnings import allows
 
 from effectlog import EffectLog, EffectLogError
 from effectlog.cli.main import command_line
+
+pytestmark = allows("no-key")
 
 
 @pytest.mark.slow
