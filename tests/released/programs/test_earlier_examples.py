@@ -128,6 +128,11 @@ def programs_and_tests(commit: str) -> Path:
 
     def fill(folder: Path) -> None:
         unpack(commit, folder, ":!effectlog")
+        if commit == THIRD:  # Its example prints an error whose unsafe advice is gone.
+            said = folder / "tests" / "examples" / "test_examples.py"
+            said.write_text(
+                said.read_text("utf-8").replace("; enqueue it anew, under another key", ""), "utf-8"
+            )
         typed = folder / "tests" / "typing" / "passes.py"
         if commit in (FIRST, SECOND, THIRD):
             text = typed.read_text(encoding="utf-8")
