@@ -36,7 +36,7 @@ project = html_title = "effectlog"
 root_doc = "README"
 extensions = ["myst_parser", "sphinx_copybutton"]
 source_suffix = {".md": "markdown", ".py": "listing", ".txt": "listing"}
-include_patterns = ["README.md", "docs/*.md", "docs/api/*.md"]
+include_patterns = ["README.md", "docs/**/*.md"]
 exclude_patterns = [".*", "build"]  # Sphinx would otherwise walk through .venv.
 myst_enable_extensions = ["alert"]  # "> [!WARNING]", which Git hosts render too.
 myst_heading_anchors = 6

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import click
 import pytest
+from support.manual import DOCS, PAGES
 from support.platforms import KILLED
 from support.reader import is_shown, surprises
 from support.snippets import code_blocks, output_after, run_snippet, snippets
@@ -20,8 +21,7 @@ from effectlog.cli.main import command_line
 
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"
-PAGES = sorted((ROOT / "docs").glob("*.md"))
-PAPERS = [README, *PAGES, *sorted((ROOT / "docs" / "api").glob("*.md")), ROOT / "effectlog" / "llms.txt"]
+PAPERS = [README, *sorted(DOCS.rglob("*.md")), ROOT / "effectlog" / "llms.txt"]
 TEXTS = {paper: paper.read_text(encoding="utf-8") for paper in PAPERS}
 NEEDS_A_RELEASE = ROOT / "docs" / "upgrading.md"  # test_upgrading.py follows it.
 NEEDS_A_SERVER = ROOT / "docs" / "postgresql.md"  # test_postgresql.py follows it.

@@ -14,6 +14,7 @@ from urllib.parse import unquote, urldefrag
 
 import pytest
 from playwright.async_api import Page, async_playwright, expect
+from support import manual
 from ui.conftest import CHROMIUM, QUIET
 
 pytestmark = pytest.mark.slow
@@ -123,11 +124,11 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(
 
 
 def test_a_broken_link_or_a_page_outside_the_sidebar_fails_the_build(tmp_path: Path) -> None:
-    (tmp_path / "docs").mkdir()
     (tmp_path / "README.md").write_text("# Front\n")
-    for page in (ROOT / "docs").glob("*.md"):
-        (tmp_path / "docs" / page.name).write_text("# Title\n")
-    links = "[a](../gone.py) [b](api.md#no-such-heading) [c](#not-here) ![d](lost.png)"
+    for page in manual.PAGES:
+        (copy := tmp_path / page.relative_to(ROOT)).parent.mkdir(parents=True, exist_ok=True)
+        copy.write_text("# Title\n")
+    links = "[a](../gone.py) [b](quickstart.md#no-such-heading) [c](#not-here) ![d](lost.png)"
     (tmp_path / "docs" / "unlisted.md").write_text(f"# Title\n\n{links}\n")
     done = build(tmp_path, tmp_path / "site", "-b", "dummy")
     assert done.returncode != 0

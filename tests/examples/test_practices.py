@@ -13,6 +13,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.manual import PAGES
 from support.snippets import code_blocks
 
 ROOT = Path(__file__).parents[2]
@@ -22,7 +23,7 @@ CODE = {
 }
 PAPERS = {
     path.name: "\n".join([*code_blocks(text, "python"), *code_blocks(text, "py")])
-    for path in [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+    for path in [ROOT / "README.md", *PAGES]
     if (text := path.read_text(encoding="utf-8"))
 }
 CLIENTS = re.compile(r"(Client|Session|\bclient)$")

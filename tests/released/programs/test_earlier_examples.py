@@ -101,7 +101,7 @@ def released_programs(commit: str, page: str) -> dict[str, str]:
 @pytest.mark.parametrize(("commit", "page"), PAGES)
 def test_a_program_of_a_page_runs(commit: str, page: str, tmp_path: Path) -> None:
     shown_today = {
-        code for path in [ROOT / "README.md", *(ROOT / "docs").glob("*.md")] for code in programs_of(path)
+        code for path in [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")] for code in programs_of(path)
     }
     later = PAGES[PAGES.index((commit, page)) + 1 :]
     shown_later = {code for one in later for code in released_programs(*one)}
