@@ -19,17 +19,22 @@ if TYPE_CHECKING:
 
 # The sidebar. A page of docs/ that is missing here fails the build.
 NAVIGATION = {
-    "Begin here": "start quickstart http mail existing_code examples when_to_use",
-    "Write tasks": "runs once ignored_arguments undo approvals waiting schedules child_runs concurrent_calls transactions values",
-    "Make them safe": "doubt errors between_effects reconcile testing develop warnings limits",
-    "Use it with": "django outbox fastapi idempotency_key flask keep_your_queue agents cron",
-    "Operate": (
-        "workers stuck command_line web_page priorities rate_limits telemetry deployment code_changes "
-        "upgrading"
+    ("Begin here", ""): "quickstart concepts",
+    ("Guides", "guides/"): (
+        "http mail existing_code cron fastapi django flask task_queues agents idempotent_endpoints testing "
+        "debugging unknown_outcomes transactions long_running approvals schedules child_runs compensation "
+        "concurrency examples"
     ),
-    "Keep the data": "postgresql backups purge personal_data",
-    "Look up": "api glossary figures changelog",
-    "Contributors": "architecture store contributing",
+    ("Operations", "operations/"): (
+        "troubleshooting dashboard workers deployment code_changes postgresql retention backups "
+        "personal_data reconciliation priorities rate_limits upgrading"
+    ),
+    ("Reference", "reference/"): (
+        "limits errors determinism runs keys ignored_arguments values outbox warnings telemetry commands "
+        "glossary comparison benchmarks api"
+    ),
+    ("Contributing", "contributing/"): "contributing architecture store",
+    ("Releases", ""): "changelog",
 }
 
 project = html_title = "effectlog"
@@ -100,10 +105,10 @@ def prepare_page(app: Sphinx, name: str, source: list[str]) -> None:
     if (page := Path(app.env.doc2path(name))).suffix == ".md":
         source[0] = without_folder_links(source[0], page)
     if name == root_doc:
-        for caption, pages in NAVIGATION.items():
-            entries = "\n".join(f"docs/{page}" for page in pages.split())
+        for (caption, folder), pages in NAVIGATION.items():
+            entries = "\n".join(f"docs/{folder}{page}" for page in pages.split())
             source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{entries}\n```\n"
-    elif name == "docs/api":
+    elif name == "docs/reference/api":
         entries = "\n".join(re.findall(r"\((api/\w+)\.md\)", source[0]))
         source[0] += f"\n```{{toctree}}\n:hidden:\n\n{entries}\n```\n"
     elif not name.startswith("docs/"):

@@ -1,4 +1,4 @@
-"""Writes ``docs/api.md`` and ``docs/api/`` from the signatures and docstrings: ``python docs/make_api.py``.
+"""Writes the API reference from the signatures and docstrings: ``python docs/make_api.py``.
 
 Griffe reads the source without importing it, so the pages are the same on every Python and with any extras.
 This script only chooses the order and the layout.
@@ -23,7 +23,8 @@ The public names, with their signatures and docstrings. Each signature shows the
 a number of seconds or a `timedelta`. `P` stands for the parameters of your function, and `R` or `T` for its
 result. `Call` is what calling your function returns: `R`, or a coroutine if the function is async.
 
-A name is public if it stands here, in [Django's settings](django.md) or in [a store's protocol](store.md).
+A name is public if it stands here, in [Django's settings](../guides/django.md) or in
+[a store's protocol](../contributing/store.md).
 Every other name, and every path with an underscore, is private and may change in any release.
 """
 
@@ -401,7 +402,10 @@ def render() -> dict[Path, str]:
     reference = Reference()
     pages = {"api": reference.index()}
     pages |= {f"api/{file}": reference.page(title, names) for file, title, names in reference.sections}
-    return {ROOT / "docs" / f"{name}.md": "\n\n".join(blocks) + "\n" for name, blocks in pages.items()}
+    return {
+        ROOT / "docs" / "reference" / f"{name}.md": "\n\n".join(blocks) + "\n"
+        for name, blocks in pages.items()
+    }
 
 
 if __name__ == "__main__":

@@ -16,7 +16,7 @@ After a crash a task runs again, but its completed effects do not::
         pay("A-42")
 
 Next: ``help(effectlog.effect)``, ``help(effectlog.EffectLog)``, and the command
-``effectlog demo``. The repository has docs/quickstart.md and docs/api.md.
+``effectlog demo``. The repository has docs/quickstart.md and docs/reference/api.md.
 
 The main names, each with its own help::
 

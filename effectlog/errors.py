@@ -368,7 +368,7 @@ class SlowDown(EffectLogError):
 
 
 class EffectLogWarning(UserWarning):
-    """The category of effectlog's warnings. ``docs/warnings.md`` explains each by its code."""
+    """The category of effectlog's warnings. ``docs/reference/warnings.md`` explains each by its code."""
 
     code: str = ""
     """The warning's name, such as ``"no-key"``. Its text ends with that name in square brackets."""

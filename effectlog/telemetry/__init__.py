@@ -4,8 +4,8 @@ effectlog uses only ``opentelemetry-api``. It sets no provider, installs no log 
 Set up an SDK as for any other library, before or after importing effectlog; the next attempt detects the SDK.
 Without an SDK, each attempt checks for a provider once, and effects have no telemetry overhead.
 
-The manual's page "Telemetry" (``docs/telemetry.md``) lists the spans, the metrics and the fields of log
-records, and says which spans are rebuilt after a crash. The details follow here.
+``docs/reference/telemetry.md`` lists the spans, the metrics and the fields of log records, and says which
+spans are rebuilt after a crash. The details follow here.
 
 Spans
 -----

@@ -17,7 +17,7 @@ For example::
 
 Without pytest, import ``crash_matrix``, ``CountingDestination`` and
 ``MovableClock`` from here. ``check_store`` tests a store of your own.
-docs/testing.md in the repository has complete examples.
+docs/guides/testing.md in the repository has complete examples.
 """
 
 from importlib import import_module

@@ -4,9 +4,9 @@ import importlib.util
 import sqlite3
 import sys
 from contextlib import closing
-from pathlib import Path
 
 import pytest
+from support.manual import read_page
 from support.reader import surprises
 from support.scripted_agents import scripted, twice
 from support.snippets import code_blocks, snippets
@@ -14,7 +14,7 @@ from support.snippets import code_blocks, snippets
 from effectlog import effect
 from effectlog.testing import crash_matrix
 
-PAGE = (Path(__file__).parents[2] / "docs" / "agents.md").read_text(encoding="utf-8")
+PAGE = read_page("guides/agents.md")
 IBAN = "DE02120300000000202051"
 
 

@@ -1,4 +1,4 @@
-"""Tests that ``manage.py test`` runs in the shop of docs/django.md, as ``shop.test_more``."""
+"""Tests that ``manage.py test`` runs in the shop of docs/guides/django.md, as ``shop.test_more``."""
 # ruff: noqa: PT027 - Django runs these, without pytest
 
 import gc

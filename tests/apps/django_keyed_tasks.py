@@ -1,4 +1,4 @@
-"""Existing functions of the shop in docs/django.md, each with a decorator. The project has ``shop.keyed``."""
+"""Existing functions of the Django guide's shop, each with a decorator. The project has ``shop.keyed``."""
 
 from asgiref.sync import sync_to_async
 from django.db import transaction

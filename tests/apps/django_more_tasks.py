@@ -1,4 +1,4 @@
-"""Further tasks of the shop in docs/django.md. The project has this file as ``shop.more``."""
+"""Further tasks of the shop in docs/guides/django.md. The project has this file as ``shop.more``."""
 
 import os
 import random

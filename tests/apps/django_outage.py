@@ -17,7 +17,6 @@ from contextlib import closing, contextmanager, nullcontext
 from datetime import UTC, datetime
 from email.message import EmailMessage
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 
 import django
 import pytest
@@ -30,7 +29,7 @@ from effectlog import durable_task, effect
 from effectlog.destinations import SMTP
 from effectlog.django import get_log
 
-PAGE = (Path(__file__).parents[2] / "docs" / "outbox.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs/reference/outbox.md").read_text(encoding="utf-8")
 POSTMARK = {"EMAIL_BACKEND": "anymail.backends.postmark.EmailBackend"}
 HOUR = 3600
 ACTIVE = ("pending", "waiting", "running")

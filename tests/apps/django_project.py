@@ -1,4 +1,4 @@
-"""The project of docs/django.md, built as its reader would: from Django's template and the page's blocks.
+"""The Django guide's project, built as its reader would: from Django's template and the page's blocks.
 
 Django's settings belong to a process, so every test runs the project in processes of its own.
 """
@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 import django
 
 HERE = Path(__file__).parent
-PAGE = (HERE.parents[1] / "docs" / "django.md").read_text(encoding="utf-8")
+PAGE = (HERE.parents[1] / "docs/guides/django.md").read_text(encoding="utf-8")
 OVERRIDES = """
 import json, os
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]

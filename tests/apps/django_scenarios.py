@@ -1,4 +1,4 @@
-"""What a process of the shop in docs/django.md does outside Django's tests: ``-m shop.scenarios NAME``."""
+"""What a process of the Django guide's shop does outside Django's tests: ``-m shop.scenarios NAME``."""
 
 import os
 import signal

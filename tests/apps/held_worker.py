@@ -35,7 +35,7 @@ async def _serve(url: str, name: str, lease: float, pipe: Connection) -> None:
 
 
 def _stop(log: EffectLog) -> None:
-    """Stop, but not in the middle of a write: that would keep an SQLite file locked (docs/limits.md)."""
+    """Stop, but not in the middle of a write: that would keep an SQLite file locked."""
     store = threaded(log.run_service.engine.store)
     if store is None:
         os.kill(os.getpid(), signal.SIGSTOP)

@@ -10,7 +10,7 @@ FOLDERS = ("effectlog", "tests", "examples", "benchmarks", "docs")
 FILES = [f"/{path.relative_to(ROOT).as_posix()}" for name in FOLDERS for path in (ROOT / name).rglob("*.*")]
 SOURCES = sorted((ROOT / "effectlog").rglob("*.py"))
 PAGES = [
-    *(ROOT / "docs" / f"{name}.md" for name in ("architecture", "contributing", "store")),
+    *ROOT.glob("docs/contributing/*.md"),
     *ROOT.glob("tests/**/README.md"),
 ]
 OF_USERS = {"app/tasks.py"}

@@ -29,7 +29,7 @@ def test_a_chart_shows_every_system_with_its_speeds() -> None:
     assert wide == [62.5, 250, 250, 1, 250, 250, 125, 125]
 
 
-@pytest.mark.parametrize("page", ["docs/doubt.md", "docs/figures.md"])
+@pytest.mark.parametrize("page", ["docs/guides/unknown_outcomes.md", "docs/reference/benchmarks.md"])
 def test_the_pictures_of_a_page_are_there(page: str) -> None:
     path = ROOT / page
     shown = re.findall(r"!\[[^\]]*\]\(([^)]+\.svg)\)", path.read_text(encoding="utf-8"))

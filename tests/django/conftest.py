@@ -1,4 +1,4 @@
-"""The shop of docs/django.md, and a real mail server."""
+"""The shop of docs/guides/django.md, and a real mail server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""django-allauth's sign-up and password reset go through each row of the outbox's table in docs/django.md.
+"""django-allauth's sign-up and password reset go through each row of the outbox's table in the Django guide.
 
 Each test has four visitors: both flows, with and without ``ATOMIC_REQUESTS``. They submit their forms while
 no worker runs, because before Django 5.1 any other writer can make a transaction on SQLite fail.
@@ -21,8 +21,9 @@ from typing import Any
 import httpx
 import pytest
 from django_project import OVERRIDES, PAGE, Project, read_until
-from support import APPS, ROOT
+from support import APPS
 from support.mail_server import HANG_UP, SILENCE, Inboxes, mail_server, reserved_port
+from support.manual import read_page
 from support.postgres_server import copied_database
 from support.queue_shop import until
 from support.terminal import Terminal
@@ -216,7 +217,7 @@ def test_mail_is_delivered_once_after_a_451(site: Site, visitors: list[Visitor])
 
 @pytest.mark.gate_runs("sqlite")
 def test_a_550_fails_the_run_until_an_operator_retries_it(site: Site, visitors: list[Visitor]) -> None:
-    page = (ROOT / "docs" / "outbox.md").read_text(encoding="utf-8")
+    page = read_page("reference/outbox.md")
 
     def as_on_the_page(command: str, visitor: Visitor) -> str:
         line = re.findall(rf"^effectlog ({command} .*)", page, re.MULTILINE)[0]

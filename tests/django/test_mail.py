@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from django_project import Project, read_until
 from support.mail_checks import CHECKS, check
+from support.manual import read_page
 from support.polling import eventually_sync
 
 from effectlog import EffectLog, RunNotFound
@@ -56,7 +57,7 @@ def test_after_switching_back_a_worker_that_names_the_outbox_sends_and_purges_th
 def test_a_worker_under_crons_timeout_finishes_the_mail_in_flight(project: Project, mailbox: Any) -> None:
     project.run("manage.py", "shell", "-c", SEND)
     mailbox.may_answer.clear()
-    page = (Path(__file__).parents[2] / "docs" / "outbox.md").read_text(encoding="utf-8")
+    page = read_page("reference/outbox.md")
     (words,) = (one.split() for one in re.findall("`(timeout .* effectlog_worker)`", page))
     words.insert(words.index("manage.py"), sys.executable)
     with project.started("-c", f"import os; os.execvp('timeout', {words})") as worker:

@@ -1,4 +1,4 @@
-"""The shop of docs/django.md under its own tests, in transactions, and with its connections and mail."""
+"""The Django guide's shop under its own tests, in transactions, and with its connections and mail."""
 
 from __future__ import annotations
 

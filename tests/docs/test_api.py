@@ -20,7 +20,7 @@ import effectlog
 import effectlog.testing
 
 ROOT = Path(__file__).parents[2]
-FILES = [ROOT / "docs" / "api.md", *(ROOT / "docs" / "api").glob("*.md")]
+FILES = [ROOT / "docs/reference/api.md", *ROOT.glob("docs/reference/api/*.md")]
 PAGES = {file: file.read_text(encoding="utf-8") for file in FILES}
 PAGE = "".join(PAGES.values())
 NOT_FOR_USERS = {

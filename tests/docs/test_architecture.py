@@ -8,10 +8,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from support import ROOT
+from support.manual import read_page
 from support.snippets import code_blocks
 
-PAGE = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
+PAGE = read_page("contributing/architecture.md")
 TRACER = """
 import sys, threading
 

@@ -7,10 +7,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support import ROOT
+from support.manual import read_page
 from support.reader import Shell
 
-PAGE = (ROOT / "docs" / "backups.md").read_text(encoding="utf-8")
+PAGE = read_page("operations/backups.md")
 SHOP = """
 import sys
 from effectlog import EffectLogError, durable_task, effect

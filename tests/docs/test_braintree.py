@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 import uuid
 import warnings
-from pathlib import Path
 from typing import Any
 
 import pytest
+from support.manual import read_page
 from support.own_log import log
 from support.peers import scripted
 from support.snippets import snippets
@@ -19,7 +19,7 @@ with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # I
     import braintree
 
 __all__ = ["log"]
-PAGE = (Path(__file__).parents[2] / "docs" / "errors.md").read_text(encoding="utf-8")
+PAGE = read_page("reference/errors.md")
 PAID = 201, "<transaction><id>paid</id><amount>5.00</amount></transaction>"
 LOST = None
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from support.manual import read_page
 from support.snippets import run_snippet, snippets
-
-ROOT = Path(__file__).parents[2]
 
 OLD_VERSION = """
 from effectlog import EffectLog, blocking, durable_task
@@ -37,7 +36,7 @@ with EffectLog("shop.db") as log, log.sync.worker():
 
 @pytest.mark.slow
 def test_a_waiting_run_gets_no_effect_of_the_new_version_and_is_not_repeated(tmp_path: Path) -> None:
-    ((_, recipe),) = snippets((ROOT / "docs" / "code_changes.md").read_text(encoding="utf-8"))
+    ((_, recipe),) = snippets(read_page("operations/code_changes.md"))
     assert run_snippet(OLD_VERSION, tmp_path).returncode == 0
     done = run_snippet(recipe + AFTER_THE_DEPLOY, tmp_path)
     assert done.stdout.endswith("['ship:A-1']\nis a repeat\n1 purged\nis a repeat\n"), done.stderr

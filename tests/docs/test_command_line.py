@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
+
+from support.manual import read_page
 
 from effectlog.cli.main import COMMANDS
 
 
 def test_the_table_lists_each_command_once() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "command_line.md").read_text(encoding="utf-8")
+    page = read_page("reference/commands.md")
     assert sorted(re.findall(r"(?m)^\| `([a-z-]+)` \|", page)) == sorted(COMMANDS)

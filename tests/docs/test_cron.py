@@ -13,6 +13,7 @@ from pathlib import Path
 from textwrap import indent
 
 import pytest
+from support.manual import read_page
 from support.polling import eventually_sync
 from support.snippets import code_blocks
 
@@ -20,7 +21,7 @@ from effectlog import EffectLog
 
 pytestmark = pytest.mark.slow
 
-PAGE = (Path(__file__).parents[2] / "docs" / "cron.md").read_text(encoding="utf-8")
+PAGE = read_page("guides/cron.md")
 SCRIPT, INVOICES = code_blocks(PAGE, "py")
 (RESOLVE,) = re.findall(r"^\$ (effectlog resolve .*)$", PAGE, re.MULTILINE)
 (CRON_COMMAND,) = re.findall(r"^30 2 \* \* \* (.*)$", PAGE, re.MULTILINE)

@@ -55,11 +55,11 @@ async def mails(order: str) -> None:
 
 
 def queries() -> Iterator[str]:
-    board = json.loads((DOCS / "grafana.json").read_text(encoding="utf-8"))
+    board = json.loads((DOCS.parent / "examples/deployment/grafana.json").read_text(encoding="utf-8"))
     for panel in board["panels"]:
         yield from (target["expr"] for target in panel.get("targets", ()))
     yield from (one["query"] for one in board["templating"]["list"] if one["type"] == "query")
-    page = (DOCS / "deployment.md").read_text(encoding="utf-8")
+    page = (DOCS / "operations/deployment.md").read_text(encoding="utf-8")
     (alerts,) = re.findall(r"^```yaml\n# alerts.yaml\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
     (group,) = yaml.safe_load(alerts)["groups"]
     yield from (rule["expr"] for rule in group["rules"])
@@ -124,7 +124,7 @@ async def test_every_metric_but_the_takeover_duration_must_be_in_a_query(tmp_pat
 # Danger: a night goes wrong and no alert of the deployment page fires, or one fires where nothing is wrong.
 # Prometheus' own ``promtool`` evaluates the rules against the series that workers show in such a night.
 
-DEPLOYMENT = Path(__file__).parents[2] / "docs" / "deployment.md"
+DEPLOYMENT = Path(__file__).parents[2] / "docs" / "operations/deployment.md"
 PROMTOOL = shutil.which("promtool")
 BY = 'instance="a",job="shop-worker"'
 DOWN, PAUSED = (

@@ -25,12 +25,13 @@ import health_app
 import pytest
 import yaml
 from support import APPS
+from support.manual import read_page
 from support.polling import eventually_sync
 
 from effectlog import EffectLog, RunState
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "deployment.md").read_text(encoding="utf-8")
+PAGE = read_page("operations/deployment.md")
 PROGRAMS = Path(sys.executable).parent
 SOON = 30.0
 

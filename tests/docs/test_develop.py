@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from jupyter_client.manager import KernelManager
+from support.manual import read_page
 from support.snippets import code_blocks
 from support.terminal import Terminal
 
@@ -14,7 +15,7 @@ from effectlog._core.worker import execute_attempt
 
 pytestmark = pytest.mark.slow
 
-PAGE = (Path(__file__).parents[2] / "docs" / "develop.md").read_text(encoding="utf-8")
+PAGE = read_page("guides/debugging.md")
 SHOP, *_, OPEN, CALL, REOPEN = code_blocks(PAGE, "py")
 PAY = ("shop.py", "A-1", "2")
 

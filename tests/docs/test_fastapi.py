@@ -1,4 +1,4 @@
-"""What docs/fastapi.md says beside its commands, which ``test_pages`` follows."""
+"""What docs/guides/fastapi.md says beside its commands, which ``test_pages`` follows."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ import re
 from pathlib import Path
 
 import pytest
+from support.manual import read_page
 from support.reader import surprises
 
-PAGE = (Path(__file__).parents[2] / "docs" / "fastapi.md").read_text(encoding="utf-8")
+PAGE = read_page("guides/fastapi.md")
 WITHOUT_A_WORKER_PROCESS = """
 ```console
 $ CRASH=1 uvicorn web:app --port 8000 --no-access-log > sent.txt &

@@ -23,8 +23,8 @@ ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"
 PAPERS = [README, *sorted(DOCS.rglob("*.md")), ROOT / "effectlog" / "llms.txt"]
 TEXTS = {paper: paper.read_text(encoding="utf-8") for paper in PAPERS}
-NEEDS_A_RELEASE = ROOT / "docs" / "upgrading.md"  # test_upgrading.py follows it.
-NEEDS_A_SERVER = ROOT / "docs" / "postgresql.md"  # test_postgresql.py follows it.
+NEEDS_A_RELEASE = ROOT / "docs" / "operations/upgrading.md"  # test_upgrading.py follows it.
+NEEDS_A_SERVER = ROOT / "docs" / "operations/postgresql.md"  # test_postgresql.py follows it.
 BLOCKS = [
     pytest.param(code, output_after(code, text), id=f"{paper.name}:{line}")
     for paper, text in TEXTS.items()
@@ -79,7 +79,7 @@ def leads_somewhere(paper: Path, link: str) -> bool:
 
 
 def test_every_link_leads_somewhere() -> None:
-    planted = [(README, "docs/nowhere.md"), (README, "docs/start.md#nowhere")]
+    planted = [(README, "docs/nowhere.md"), (README, "docs/concepts.md#nowhere")]
     assert LINKS
     assert [link for link in [*LINKS, *planted] if not leads_somewhere(*link)] == planted
 
@@ -99,7 +99,9 @@ def test_the_commands_and_options_that_a_page_shows_exist(paper: Path) -> None:
 
 
 def test_every_page_is_reached_from_the_front_page() -> None:
-    assert {f"docs/{paper.name}" for paper in PAGES} <= set(re.findall(r"\((docs/\w+\.md)", TEXTS[README]))
+    assert {paper.relative_to(ROOT).as_posix() for paper in PAGES} <= set(
+        re.findall(r"\((docs/[\w/]+\.md)", TEXTS[README])
+    )
 
 
 def test_lines_can_be_read_in_an_editor() -> None:
@@ -115,7 +117,7 @@ def test_the_first_example_sends_nothing_the_second_time(tmp_path: Path) -> None
     assert (second.returncode, second.stdout) == (0, "")
 
 
-START = ROOT / "docs" / "start.md"
+START = ROOT / "docs" / "concepts.md"
 
 
 @pytest.mark.slow
@@ -142,7 +144,7 @@ def test_the_first_script_charges_once_wherever_it_is_killed(
 def test_the_headline_figures_are_those_of_the_figures_page() -> None:
     rows = re.findall(
         r"^\| \*\*effectlog [^|]*\| ([\d,]+) \|[^|]*\|[^|]*\| ([\d.]+) ",
-        TEXTS[ROOT / "docs" / "figures.md"],
+        TEXTS[ROOT / "docs" / "reference/benchmarks.md"],
         re.MULTILINE,
     )
     sqlite, postgres = (round(int(speed.replace(",", "")), -2) for speed, _ in rows)
@@ -162,7 +164,7 @@ def test_ci_runs_the_commands_that_the_readme_shows() -> None:
 
 def test_the_layers_that_the_page_shows_are_those_of_the_law() -> None:
     law = runpy.run_path(str(ROOT / "tests/architecture/test_imports.py"))
-    page = TEXTS[ROOT / "docs" / "architecture.md"]
+    page = TEXTS[ROOT / "docs" / "contributing/architecture.md"]
 
     def shown(rows: str, text: str) -> list[set[str]]:
         return [set(re.findall(r"`(\w+)", row)) for row in reversed(re.findall(rows, text, re.MULTILINE))]

@@ -13,6 +13,7 @@ import httpx
 import pytest
 from cryptography.fernet import Fernet
 from support.allowed_warnings import allows
+from support.manual import read_page
 from support.markers import KEYS, marker, plant, scan
 from support.on_each_store import reached, store
 from support.own_tasks import own_schedules
@@ -28,7 +29,7 @@ pytestmark = allows("no-key")
 
 __all__ = ["own_schedules", "store"]
 
-PAGE = (Path(__file__).parents[2] / "docs" / "personal_data.md").read_text(encoding="utf-8")
+PAGE = read_page("operations/personal_data.md")
 OLD, NEW = Fernet.generate_key().decode(), Fernet.generate_key().decode()
 CODEC = ("--codec", "vault:codec")
 READABLE = KEYS | {"effect_key", "fact_key", "timer_key", "signal_key", "concurrency_key", "correlation_id"}

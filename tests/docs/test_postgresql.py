@@ -8,13 +8,14 @@ from pathlib import Path
 
 import psycopg
 import pytest
+from support.manual import read_page
 from support.postgres_server import copied_database
 from support.reader import surprises
 from support.snippets import code_blocks, run_snippet
 
 from effectlog import EffectLog
 
-PAGE = (Path(__file__).parents[2] / "docs" / "postgresql.md").read_text(encoding="utf-8")
+PAGE = read_page("operations/postgresql.md")
 SHOP = """
 import asyncio
 from contextlib import AsyncExitStack

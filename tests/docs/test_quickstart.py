@@ -15,12 +15,12 @@ from pathlib import Path
 
 import httpx
 import pytest
-from support import ROOT
+from support.manual import read_page
 from support.platforms import WINDOWS, Process
 from support.reader import SOON, Shell, steady_lines
 from support.snippets import code_blocks
 
-PAGE, ON_WINDOWS = (ROOT / "docs" / "quickstart.md").read_text(encoding="utf-8").split("## On Windows")
+PAGE, ON_WINDOWS = read_page("quickstart.md").split("## On Windows")
 
 
 def comparable(text: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""The step of docs/reconcile.md that a reader takes an hour after the outage."""
+"""The step of docs/operations/reconciliation.md that a reader takes an hour after the outage."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ from datetime import datetime
 from pathlib import Path
 
 import pytest
+from support.manual import read_page
 from support.reader import Shell
 from support.snippets import code_blocks
 
-PAGE = (Path(__file__).parents[2] / "docs" / "reconcile.md").read_text(encoding="utf-8")
+PAGE = read_page("operations/reconciliation.md")
 
 
 @pytest.mark.slow

@@ -70,7 +70,9 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(
     done = build(ROOT, tmp_path / "site")
     assert done.returncode == 0, done.stderr
     assert broken_links(tmp_path / "site") == []
-    assert 'class="admonition warning"' in (tmp_path / "site/docs/purge.html").read_text(encoding="utf-8")
+    assert 'class="admonition warning"' in (tmp_path / "site/docs/operations/retention.html").read_text(
+        encoding="utf-8"
+    )
     if CHROMIUM is None:
         pytest.skip("no Chromium here")
 
@@ -95,7 +97,7 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(
         for url in sidebar[::stride]:
             await page.goto(url)
             complaints += await cut_off(page)
-        for name in ("index.html", "docs/http.html"):
+        for name in ("index.html", "docs/guides/http.html"):
             await page.goto(site + name)
             for width in (800, 1024, 1216, 1366, 1440, 1560, 1920, 1280):  # Each layout but the phone's.
                 await page.set_viewport_size({"width": width, "height": 720})
@@ -107,12 +109,12 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(
         await page.wait_for_load_state()  # `expect` waits only five seconds.
         await expect(page.locator("h1")).to_contain_text("Tasks and effects")
 
-        await page.goto(f"{site}docs/approvals.html")
+        await page.goto(f"{site}docs/guides/approvals.html")
         await page.locator(".highlight-console .copybtn").first.click()
         copied = await page.evaluate("navigator.clipboard.readText()")
         assert [line.split()[0] for line in copied.splitlines() if line] == ["python", "effectlog", "python"]
 
-        await page.goto(f"{site}docs/examples.html")
+        await page.goto(f"{site}docs/guides/examples.html")
         await page.get_by_role("link", name="web_shop.py").first.click()
         await page.wait_for_load_state()
         await expect(page.locator("article pre")).to_contain_text("@durable_task")

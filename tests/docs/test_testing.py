@@ -1,4 +1,4 @@
-"""The pages' applications under a real pytest, and what docs/testing.md says of mocks."""
+"""The pages' applications under a real pytest, and what docs/guides/testing.md says of mocks."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from support.manual import read_page, saved_files
 from support.side_by_side import until
 
 from effectlog import EffectLog, Retry, RunHeld, current_attempt, durable_task, effect, operation_id
 
-DOCS = Path(__file__).parents[2] / "docs"
 pytestmark = pytest.mark.slow
 
 
 def save(page: str, folder: Path, store: str = '"shop.db"') -> None:
-    text = (DOCS / page).read_text(encoding="utf-8").replace('EffectLog("shop.db"', f"EffectLog({store}")
-    for code, name in re.findall(r"(?ms)^```\w+\n(# (\w+\.\w+)\n.*?)^```", text):
+    text = read_page(page).replace('EffectLog("shop.db"', f"EffectLog({store}")
+    for name, code in saved_files(text).items():
         (folder / name).write_text(code, encoding="utf-8")
 
 
@@ -72,7 +72,7 @@ def test_clock(client, movable_clock):
 
 
 def test_fastapi_tests_in_reverse_order_never_connect_to_the_exported_url(tmp_path: Path) -> None:
-    save("fastapi.md", tmp_path, 'os.environ["EFFECTLOG_STORE"]')
+    save("guides/fastapi.md", tmp_path, 'os.environ["EFFECTLOG_STORE"]')
     (tmp_path / "conftest.py").write_text("def pytest_collection_modifyitems(items): items.reverse()")
     with socket.create_server(("127.0.0.1", 0)) as server:
         url = f"postgresql://shop@127.0.0.1:{server.getsockname()[1]}/shop"
@@ -117,13 +117,13 @@ def test_transaction(effectlog_store):
 
 
 def test_flask_tests_keep_the_logs_settings_and_create_no_real_store(tmp_path: Path) -> None:
-    save("flask.md", tmp_path)
+    save("guides/flask.md", tmp_path)
     pytest_in(tmp_path, BOTH_LOGS + FLASK, passed=7)
     assert not list(tmp_path.glob("shop.db*"))
 
 
 def test_without_the_fixture_results_leak_and_the_error_about_two_logs_names_it(tmp_path: Path) -> None:
-    save("flask.md", tmp_path)
+    save("guides/flask.md", tmp_path)
     output = pytest_in(tmp_path, BOTH_LOGS, "-o", "usefixtures=")
     assert "FAILED test_shop.py::test_the_sender_is_a_setting" in output
     assert "pytest fixture effectlog_store" in output
@@ -145,14 +145,14 @@ def test_pay(effectlog_store, lifespan, card, status):
 
 
 def test_a_log_of_the_lifespan_or_of_the_environment_gets_an_empty_store(tmp_path: Path) -> None:
-    save("idempotency_key.md", tmp_path)
+    save("guides/idempotent_endpoints.md", tmp_path)
     pytest_in(tmp_path, PAYMENTS, passed=4, EFFECTLOG_STORE="shop.db")
     assert not list(tmp_path.glob("shop.db*"))
 
 
 @pytest.mark.parametrize("at_import", [True, False])
 def test_a_log_that_opens_before_the_test_fails_it(at_import: bool, tmp_path: Path) -> None:
-    save("flask.md", tmp_path)
+    save("guides/flask.md", tmp_path)
     fixture = "" if at_import else "@pytest.fixture(scope='session', autouse=True)\ndef early(): "
     code = f"import pytest\nfrom shop import log\n{fixture}log.sync.open()\ndef test_it(): pass"
     output = pytest_in(tmp_path, code, "test_more.py")

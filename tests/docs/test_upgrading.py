@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from support import ROOT
+from support.manual import read_page
 from support.reader import Shell, surprises
 from support.released_builds import FIRST, SECOND, THIRD, environment_of
 from support.released_stores import FOLDER, expected, restored
@@ -17,7 +18,7 @@ from support.snippets import code_blocks
 
 pytestmark = [pytest.mark.slow, pytest.mark.history]
 
-PAGE = (ROOT / "docs" / "upgrading.md").read_text(encoding="utf-8")
+PAGE = read_page("operations/upgrading.md")
 
 
 def install(folder: Path, old: str) -> None:

@@ -6,8 +6,9 @@ import ast
 import re
 
 from support import ROOT
+from support.manual import read_page
 
-PAGE = (ROOT / "docs" / "warnings.md").read_text(encoding="utf-8")
+PAGE = read_page("reference/warnings.md")
 ISSUERS = {"warn", "warn_caller", "warn_of_task", "_warn_of_run", "coded"}
 """The functions whose first argument is a code."""
 TREES = {path: ast.parse(path.read_text(encoding="utf-8")) for path in (ROOT / "effectlog").rglob("*.py")}

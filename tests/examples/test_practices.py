@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.manual import PAGES
+from support.manual import PAGES, read_page
 from support.snippets import code_blocks
 
 ROOT = Path(__file__).parents[2]
@@ -156,9 +156,9 @@ def packages(files: set[Path]) -> set[str]:
 
 
 def test_the_page_installs_exactly_what_each_example_imports() -> None:
-    page, listed = (ROOT / "docs" / "examples.md").read_text(encoding="utf-8"), set()
+    page, listed = read_page("guides/examples.md"), set()
     for row, arguments in re.findall(r"^(\|.*)`pip install -e (.*)` \|$", page, re.MULTILINE):
-        places = [ROOT / link for link in re.findall(r"\(\.\./(examples/.*?)\)", row)]
+        places = [ROOT / link for link in re.findall(r"\(\.\./\.\./(examples/.*?)\)", row)]
         files = {file for place in places for file in (place.glob("*.py") if place.is_dir() else [place])}
         assert {".", *shlex.split(arguments)} == packages(files), row
         listed |= files

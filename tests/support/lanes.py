@@ -208,5 +208,5 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
     if config.option.markexpr == "core":
         terminalreporter.write_line(
             "That was the core, on SQLite. .ci/run adds PostgreSQL, frameworks, a browser, earlier builds, the\n"
-            "command line, slow tests and other Pythons: see docs/contributing.md."
+            "command line, slow tests and other Pythons: see docs/contributing/contributing.md."
         )

@@ -1,4 +1,4 @@
-"""The files that docs/keep_your_queue.md tells its reader to save, and the processes that run them."""
+"""The files that docs/guides/task_queues.md tells its reader to save, and the processes that run them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from effectlog import EffectLog, RunRecord
 from support.polling import eventually_sync
 
 T = TypeVar("T")
-PAGE = Path(__file__).parents[2] / "docs" / "keep_your_queue.md"
+PAGE = Path(__file__).parents[2] / "docs" / "guides/task_queues.md"
 _GATE = """
 def gate(order):
     from pathlib import Path

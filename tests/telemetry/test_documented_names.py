@@ -8,8 +8,8 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from support import ROOT
 from support.allowed_warnings import allows
+from support.manual import read_page
 from support.polling import eventually
 
 from effectlog import (
@@ -116,7 +116,7 @@ async def booking() -> None:
 
 def table(heading: str) -> list[list[str]]:
     """The cells of the page's table whose first column has this heading."""
-    page = (ROOT / "docs" / "telemetry.md").read_text(encoding="utf-8")
+    page = read_page("reference/telemetry.md")
     rows = page.split(f"\n| {heading} |")[1].partition("\n\n")[0].splitlines()[2:]
     return [[cell.strip(" `") for cell in row.strip("|").split("|")] for row in rows]
 

@@ -17,7 +17,13 @@ from support.snippets import code_blocks, run_snippet
 pytestmark = [pytest.mark.slow, pytest.mark.framework]
 
 ROOT = Path(__file__).parents[2]
-GUIDES = ["README.md", *(f"docs/{name}.md" for name in ("start", "quickstart", "http", "mail", "errors"))]
+GUIDES = [
+    "README.md",
+    *(
+        f"docs/{name}.md"
+        for name in ("concepts", "quickstart", "guides/http", "guides/mail", "reference/errors")
+    ),
+]
 IMPORTS = "from effectlog import durable_task, effect\nfrom effectlog.testing import crash_matrix\n"
 VALUES = {"int": 7, "str": "ann@example.com"}
 """An argument for each annotation."""

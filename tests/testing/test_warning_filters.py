@@ -12,13 +12,14 @@ from pathlib import Path
 
 import pytest
 from support import ROOT
+from support.manual import read_page
 from support.shared_folders import made_once
 from support.snippets import code_blocks
 
 from effectlog import Destination, EffectLog, EffectLogWarning, durable_task, effect
 from effectlog.testing import crash_matrix
 
-(ADVISED,) = code_blocks((ROOT / "docs" / "warnings.md").read_text(encoding="utf-8"), "toml")
+(ADVISED,) = code_blocks(read_page("reference/warnings.md"), "toml")
 SHOP = """
 import threading
 from effectlog import Destination, durable_task, effect

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.manual import read_page
 from support.on_each_store import store
 from support.snippets import run_snippet, snippets
 
@@ -24,7 +25,7 @@ from effectlog.testing.destinations import CountingDestination, Fault
 __all__ = ["store"]
 
 TESTS = Path(__file__).parents[1]
-PAGE = (TESTS.parent / "docs" / "idempotency_key.md").read_text(encoding="utf-8")
+PAGE = read_page("guides/idempotent_endpoints.md")
 FASTAPI, STARLETTE = (code for _, code in snippets(PAGE))
 
 

@@ -1,7 +1,7 @@
 """Whatever ticks (cron, a loop, a person) may tick twice or in a lost hour: a key for each tick
 makes it once.
 
-This is the recipe of docs/schedules.md for ticks that another program makes.
+This is the recipe of docs/guides/schedules.md for ticks that another program makes.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support import ROOT
+from support.manual import read_page
 from support.on_each_store import store
 from support.terminal import Terminal
 
@@ -142,7 +142,7 @@ def shop_store(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 def test_the_list_of_changes_says_what_the_check_finds() -> None:
-    page = (ROOT / "docs" / "code_changes.md").read_text(encoding="utf-8")
+    page = read_page("operations/code_changes.md")
     listed = {
         change.lower(): section.startswith("Changes that `doctor` finds")
         for section in page.split("\n### ")

@@ -64,7 +64,7 @@ FOR_STORES: dict[str, tuple[str, ...]] = {
     "effectlog.store.sqlite.liveness": ("NoLiveness",),
     "effectlog.store.working_set": ("KeyRow", "WorkingSet", "mark_id"),
 }
-"""What docs/store.md names for stores of one's own, and what its example imports.
+"""What docs/contributing/store.md names for stores of one's own, and what its example imports.
 
 How it works is tried with the example of a released build.
 """

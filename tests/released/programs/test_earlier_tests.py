@@ -254,8 +254,9 @@ def test_it_passes_as_it_was(commit: str, tmp_path: Path) -> None:
     for earlier in then.glob("*/**/conftest.py") if commit in (SECOND, THIRD) else ():  # Their folders moved.
         name = earlier.parent.name.replace("transactions", "transactional")
         shutil.copy(todays[name], tmp_path / earlier.relative_to(then.parent))
-    for folder in ("examples", "docs"):
-        shutil.copytree(ROOT / folder, tmp_path / folder)
+    # The earlier tests read their own pages, and today's helpers read today's.
+    for folder in (laid_out(commit, "docs") / "docs", ROOT / "docs", ROOT / "examples"):
+        shutil.copytree(folder, tmp_path / folder.name, dirs_exist_ok=True)
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     today = [statements(test.read_text(encoding="utf-8")) for test in (ROOT / "tests").rglob("test_*.py")]
     if commit == SECOND:  # What the third build has kept runs in its case, unless a marker keeps it out.

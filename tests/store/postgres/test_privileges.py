@@ -16,7 +16,7 @@ from support.postgres_commands import psql
 from effectlog import EffectLog, StoreRefused, current_transaction, durable_task, effect
 from effectlog.store.postgres.store import PostgresStore
 
-# As docs/postgresql.md says.
+# As docs/operations/postgresql.md says.
 GRANTS = """
 GRANT USAGE ON SCHEMA effectlog TO {role};
 GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA effectlog TO {role};
@@ -81,7 +81,7 @@ async def test_it_can_do_everything_but_create(postgres_database: str, worker_ur
 
 @pytest.fixture
 async def granted(postgres_database: str, worker_url: str) -> str:
-    """The database's owner migrated it, and the worker's role has what docs/postgresql.md says.
+    """The database's owner migrated it, and the worker's role has what docs/operations/postgresql.md says.
 
     Returns its name.
     """

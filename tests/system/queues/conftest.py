@@ -1,4 +1,4 @@
-"""Fixtures: a Redis server, and the application of docs/keep_your_queue.md in a folder of its own."""
+"""Fixtures: a Redis server, and the application of docs/guides/task_queues.md in a folder of its own."""
 
 from __future__ import annotations
 

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.manual import read_page
 from support.snippets import code_blocks
 
 HERE = Path(__file__).parent
@@ -61,7 +62,7 @@ def test_right_calls_pass_and_wrong_ones_are_flagged(checker) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(600)  # Without its cache, mypy needs a minute of a processor.
 def test_the_page_on_agents_shows_nothing_that_a_type_checker_flags(tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "agents.md").read_text(encoding="utf-8")
+    page = read_page("guides/agents.md")
     examples = []
     for number, example in enumerate(code_blocks(page, "python")):
         examples.append(tmp_path / f"example_{number}.py")
