@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import json
 import subprocess
 import sys
@@ -23,6 +24,8 @@ from benchmarks.peers import (
     procrastinate_peer,
     restate_peer,
 )
+from benchmarks.peers.network import relayed, round_trip
+from benchmarks.peers.peer import REMOTE
 from benchmarks.peers.report import Report, promises
 from benchmarks.peers.rows import BEFORE, LIMIT, OURS, ROWS, Sizes, Turn, one_round
 from benchmarks.throughput.figures import Rate, machine
@@ -39,17 +42,23 @@ _MODULES = (
     litequeue_peer,
 )
 _PEERS = {module.PEER.name: module.PEER for module in _MODULES}
+_LONGEST_DELAY = 1000
 _ROOT = Path(__file__).resolve().parents[2]
 
 
 def main(arguments: list[str] | None = None) -> int:
     """Measure whatever is installed, in turns with the store's own limit, and print tables."""
-    options = _parser().parse_args(arguments)
+    parser = _parser()
+    options = parser.parse_args(arguments)
     if options.measure:
         system, row, store, size = options.measure
         print(json.dumps(asdict(_measured(system, row, store, int(size)))))
         return 0
-    stores = ("sqlite", "postgres") if options.store == "both" else (options.store,)
+    stores = ["sqlite", "postgres"] if options.store == "both" else [options.store]
+    if options.delay:
+        if "postgres" not in stores:
+            parser.error("--delay applies to PostgreSQL, so it needs --store postgres or both")
+        stores.append(REMOTE)
     chosen = [peer for name, peer in _PEERS.items() if name in options.systems and {*stores} & {*peer.stores}]
     peers = [peer for peer in chosen if not peer.missing]
     rows = [row for name, row in ROWS.items() if name in options.rows]
@@ -57,8 +66,12 @@ def main(arguments: list[str] | None = None) -> int:
     turns = one_round(stores, rows, peers, sizes, before=options.before is not None)
     report = Report(stores, rows, peers, sizes)
     where = machine()
-    with server("postgres" if "postgres" in stores else "sqlite") as url:
-        failed = _in_turns(turns, options.repetitions, url, options.before, report)
+    with server("postgres" if "postgres" in stores else "sqlite") as url, contextlib.ExitStack() as stack:
+        servers = {"postgres": url} if url else {}
+        if options.delay:
+            servers[REMOTE], _ = stack.enter_context(relayed(servers["postgres"], options.delay / 1000))
+            where["round trip, ms"] = " and ".join(f"{round_trip(one):.2f}" for one in servers.values())
+        failed = _in_turns(turns, options.repetitions, servers, options.before, report)
     print("\n".join([*report.tables(), *promises(peers), ""]))
     print(", ".join(f"{key} {value}" for key, value in {"rounds": options.repetitions, **where}.items()))
     for peer in chosen:
@@ -78,6 +91,12 @@ def _parser() -> argparse.ArgumentParser:
         choices=("sqlite", "postgres", "both"),
         default="both" if at_hand() else "sqlite",
         help="by default both, if a PostgreSQL server can be had",
+    )
+    parser.add_argument(
+        "--delay",
+        type=_milliseconds,
+        metavar="MS",
+        help="measure PostgreSQL again behind a relay that adds this time to each round trip",
     )
     for flag, names in (("--systems", list(_PEERS)), ("--rows", list(ROWS))):
         parser.add_argument(
@@ -106,6 +125,14 @@ def _positive(text: str) -> int:
     return int(text)
 
 
+def _milliseconds(text: str) -> float:
+    if not 0 < float(text) < _LONGEST_DELAY:
+        raise argparse.ArgumentTypeError(
+            f"expected milliseconds between 0 and {_LONGEST_DELAY}, got {text!r}"
+        )
+    return float(text)
+
+
 def checkout(text: str) -> Path:
     if not Path(text, "effectlog", "__init__.py").is_file():
         raise argparse.ArgumentTypeError(f"{text} has no package effectlog")
@@ -122,7 +149,7 @@ def _measured(system: str, row: str, store: str, size: int) -> Rate:
 
 
 def _in_turns(
-    turns: list[Turn], rounds: int, url: str | None, before: Path | None, report: Report
+    turns: list[Turn], rounds: int, servers: dict[str, str], before: Path | None, report: Report
 ) -> list[Turn]:
     """Fills the report, and returns the turns that failed.
 
@@ -135,6 +162,7 @@ def _in_turns(
             if turn in failed:
                 continue
             print(f"round {number + 1}: {turn} …", file=sys.stderr)
+            url = servers.get(turn.store)
             try:
                 report.rates.setdefault(turn.key, []).append(_in_own_process(turn, url, before))
             except subprocess.CalledProcessError:
@@ -151,7 +179,7 @@ def _in_own_process(turn: Turn, url: str | None, before: Path | None) -> Rate:
             system, home = OURS, Path(folder)
             (home / "benchmarks").symlink_to(_ROOT / "benchmarks")
             (home / "effectlog").symlink_to(before / "effectlog")
-        place = Place(Path(folder), url if turn.store == "postgres" else None)
+        place = Place(Path(folder), url)
         store = asyncio.run(place.url())
         launcher = () if system == LIMIT else _PEERS[system].launcher()
         what = [system, turn.row, store, str(turn.size)]

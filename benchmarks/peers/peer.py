@@ -12,6 +12,9 @@ from benchmarks.throughput.timing import AT_A_TIME, EFFECTS
 Measure = Callable[[str, int], Rate | Coroutine[None, None, Rate]]
 """Takes a new store's path or URL, and the row's size."""
 
+REMOTE = "remote"
+"""The name of the store that is PostgreSQL with a delay."""
+
 POLL = 0.001
 """Seconds between polls, where a latency depends on them. An idle system pays for this with processor time,
 which no row counts against it."""
@@ -45,6 +48,12 @@ class Peer:
     @property
     def name(self) -> str:
         return self.packages[0]
+
+    def uses(self, store: str) -> bool:
+        """Whether it is measured on this store. No delay to PostgreSQL affects a system with its own server."""
+        if store == REMOTE:
+            return "postgres" in self.stores and self.missing_server is None
+        return store in self.stores
 
     @property
     def missing(self) -> list[str]:

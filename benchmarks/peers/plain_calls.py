@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 from urllib.parse import urlsplit
 
+from benchmarks.peers.network import relayed
 from benchmarks.peers.peer import Measure
 from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.timing import WARM_UP, Stopwatch, middle
@@ -58,16 +59,9 @@ def _switches() -> int:
 
 def _trips(opened: Opened, effects: int, url: str, calls: int, *, repeat: bool) -> float:
     """Count a call's round trips in a pass of their own, because the proxy slows them down."""
-    from benchmarks.fleet.rig import Wire  # noqa: PLC0415 - needs the extras for PostgreSQL
-
-    parts = urlsplit(url)
-    with Wire(parts.port, parts.hostname) as wire:
-        account = "".join(parts.netloc.rpartition("@")[:2])
-        with opened(parts._replace(netloc=f"{account}127.0.0.1:{wire.port}").geturl(), effects) as call:
-            keys = _prepared(call, "counted", calls, repeat=repeat)
-            wire.events.clear()
-            for key in keys:
-                call(key)
-            trips = wire.events.count("trip") / calls
-        wire.shutdown()
-    return trips
+    with relayed(url) as (address, wire), opened(address, effects) as call:
+        keys = _prepared(call, "counted", calls, repeat=repeat)
+        wire.events.clear()
+        for key in keys:
+            call(key)
+        return wire.events.count("trip") / calls

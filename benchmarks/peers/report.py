@@ -9,14 +9,14 @@ from importlib.metadata import version
 from statistics import median
 
 from benchmarks.peers.chart import Line, svg
-from benchmarks.peers.peer import Peer
+from benchmarks.peers.peer import REMOTE, Peer
 from benchmarks.peers.plain_calls import PLAIN_EFFECTS
 from benchmarks.peers.rows import BEFORE, LIMIT, OURS, ROWS, Row, Sizes
 from benchmarks.throughput.figures import Rate
 from benchmarks.throughput.floor import BESIDE_EFFECTS, GROUP
 from benchmarks.throughput.timing import EFFECTS
 
-STORES = {"sqlite": "SQLite", "postgres": "PostgreSQL"}
+STORES = {"sqlite": "SQLite", "postgres": "PostgreSQL", REMOTE: "PostgreSQL, with the delay"}
 _DRAWN = (ROWS["side_by_side"], ROWS["sequence"])
 _PLAIN = (ROWS["sender"], ROWS["plain_new"], ROWS["plain_repeat"])
 _LEGEND = f"""\

@@ -94,6 +94,6 @@ def one_round(
                 turns.append(Turn(store, row.limit, LIMIT, sizes.of(row)))
             if before:
                 turns.append(Turn(store, row.name, BEFORE, sizes.of(row)))
-            taking_part = [peer for peer in peers if store in peer.stores and row.name in peer.rows]
+            taking_part = [peer for peer in peers if peer.uses(store) and row.name in peer.rows]
             turns += [Turn(store, row.name, peer.name, sizes.of(row, peer)) for peer in taking_part]
     return list(dict.fromkeys(turns))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import sqlite3
 from dataclasses import replace
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 
 from benchmarks.peers import ours, restate_peer
 from benchmarks.peers.__main__ import main
+from benchmarks.peers.peer import REMOTE
 from benchmarks.peers.report import Report
 from benchmarks.peers.rows import BEFORE, LIMIT, OURS, ROWS, Sizes, one_round
 from benchmarks.throughput import floor
@@ -81,6 +83,31 @@ def test_the_limit_commits_two_records_an_effect_in_hundreds(tmp_path: Path) -> 
 def test_a_plain_calls_round_trips_are_counted(postgres_database: str, row: str, trips: int) -> None:
     rate = ours.PEER.rows[row](postgres_database, 20)
     assert trips <= rate.trips < 2 * trips  # Heartbeats and notifications add some.
+
+
+@pytest.mark.slow
+def test_each_round_trip_of_a_call_takes_the_delay(
+    postgres_database: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("EFFECTLOG_TEST_POSTGRES", postgres_database)
+    options = "--store postgres --delay 10 --systems effectlog --rows plain_repeat --calls 3 --repetitions 1"
+    assert main(options.split()) == 0
+    out = capfd.readouterr().out
+    _, delayed = re.findall(r"ended run, p50, ms \| ([\d,.]+) ", out)
+    assert float(delayed.replace(",", "")) >= 3 * 10
+    assert float(re.findall(r"round trip, ms \S+ and ([\d.]+)", out)[0]) >= 10
+
+
+def test_a_system_with_a_server_of_its_own_is_left_out_of_the_delay() -> None:
+    turns = one_round([REMOTE], [ROWS["sender"]], [ours.PEER, restate_peer.PEER], SIZES, before=False)
+    assert [turn.system for turn in turns] == [OURS]
+
+
+@pytest.mark.parametrize("options", ["--store sqlite --delay 1", "--delay 0", "--delay nan", "--delay 0,9"])
+def test_a_delay_that_cant_be_measured_is_refused(options: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        main(options.split())
+    assert "--delay" in capsys.readouterr().err.splitlines()[-1]
 
 
 def test_an_absent_server_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
