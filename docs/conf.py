@@ -26,12 +26,12 @@ NAVIGATION = {
         "concurrency examples"
     ),
     ("Operations", "operations/"): (
-        "troubleshooting dashboard workers deployment code_changes postgresql retention backups "
+        "troubleshooting dashboard workers deployment monitoring code_changes postgresql retention backups "
         "personal_data reconciliation priorities rate_limits upgrading"
     ),
     ("Reference", "reference/"): (
-        "limits errors determinism runs keys ignored_arguments values outbox warnings telemetry commands "
-        "glossary comparison benchmarks api"
+        "limits errors determinism runs keys ignored_arguments values providers django_settings outbox "
+        "crash_matrix warnings telemetry commands glossary comparison benchmarks api"
     ),
     ("Contributing", "contributing/"): "contributing architecture store",
     ("Releases", ""): "changelog",

@@ -16,7 +16,7 @@ No ``NOT_SENT`` group matches a failure that can occur after the first byte was 
 a connection reset, a malformed response or an SMTP disconnect after the login.
 
 An effect that declares ``NOT_SENT`` itself also takes a provider's refusal of its message as not applied. See
-"Refused messages" in ``docs/reference/errors.md``.
+"Refused messages" in ``docs/reference/providers.md``.
 """
 
 from effectlog._core.clients.failures import (

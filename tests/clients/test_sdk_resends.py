@@ -1,4 +1,4 @@
-"""The switches in ``docs/guides/mail.md`` stop the resends of the real SDKs."""
+"""The switches in ``docs/reference/providers.md`` stop the resends of the real SDKs."""
 
 from __future__ import annotations
 

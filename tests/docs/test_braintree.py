@@ -1,4 +1,4 @@
-"""Danger: the recipe in ``errors.md`` records a sale as declined while Braintree is still charging it."""
+"""Danger: the recipe in ``providers.md`` records a sale as declined while Braintree is still charging it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # I
     import braintree
 
 __all__ = ["log"]
-PAGE = read_page("reference/errors.md")
+PAGE = read_page("reference/providers.md")
 PAID = 201, "<transaction><id>paid</id><amount>5.00</amount></transaction>"
 LOST = None
 

@@ -24,7 +24,8 @@ from support.allowed_warnings import allows
 
 pytestmark = allows("no-key")
 
-DOCS = Path(__file__).parents[2] / "docs"
+FILES = Path(__file__).parents[2] / "examples" / "deployment"
+ALERTS = (FILES / "alerts.yaml").read_text(encoding="utf-8")
 OF_PROMETHEUS = {"job", "instance", "le"}
 
 
@@ -55,13 +56,11 @@ async def mails(order: str) -> None:
 
 
 def queries() -> Iterator[str]:
-    board = json.loads((DOCS.parent / "examples/deployment/grafana.json").read_text(encoding="utf-8"))
+    board = json.loads((FILES / "grafana.json").read_text(encoding="utf-8"))
     for panel in board["panels"]:
         yield from (target["expr"] for target in panel.get("targets", ()))
     yield from (one["query"] for one in board["templating"]["list"] if one["type"] == "query")
-    page = (DOCS / "operations/deployment.md").read_text(encoding="utf-8")
-    (alerts,) = re.findall(r"^```yaml\n# alerts.yaml\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
-    (group,) = yaml.safe_load(alerts)["groups"]
+    (group,) = yaml.safe_load(ALERTS)["groups"]
     yield from (rule["expr"] for rule in group["rules"])
 
 
@@ -121,10 +120,9 @@ async def test_every_metric_but_the_takeover_duration_must_be_in_a_query(tmp_pat
     assert missing <= {"effectlog_takeover_duration_seconds"}
 
 
-# Danger: a night goes wrong and no alert of the deployment page fires, or one fires where nothing is wrong.
+# Danger: a night goes wrong and no alert fires, or one fires where nothing is wrong.
 # Prometheus' own ``promtool`` evaluates the rules against the series that workers show in such a night.
 
-DEPLOYMENT = Path(__file__).parents[2] / "docs" / "operations/deployment.md"
 PROMTOOL = shutil.which("promtool")
 BY = 'instance="a",job="shop-worker"'
 DOWN, PAUSED = (
@@ -224,10 +222,7 @@ NIGHTS: dict[str, tuple[dict[str, str], int, set[str]]] = {
 
 @pytest.mark.skipif(PROMTOOL is None, reason="needs promtool, which comes with Prometheus")
 def test_each_night_sets_off_its_alert_and_no_other(tmp_path: Path) -> None:
-    (rules,) = re.findall(
-        r"^```yaml\n# alerts.yaml\n(.*?)^```", DEPLOYMENT.read_text("utf-8"), re.DOTALL | re.MULTILINE
-    )
-    (tmp_path / "alerts.yaml").write_text(rules, "utf-8")
+    (tmp_path / "alerts.yaml").write_text(ALERTS, "utf-8")
     nights = [
         {
             "name": name,

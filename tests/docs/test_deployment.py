@@ -1,7 +1,7 @@
 """The deployment page is deployed: its commands run, its probes ask, its signals are sent.
 
-What a container or a cluster would do around the worker is read from the page and done here: other paths and
-a free port are put in, everything else is as it stands.
+What a container or a cluster would do around the worker is read from its files and done here: other paths
+and a free port are put in, everything else is as it stands.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from effectlog import EffectLog, RunState
 
 ROOT = Path(__file__).parents[2]
 PAGE = read_page("operations/deployment.md")
+FILES = ROOT / "examples" / "deployment"
 PROGRAMS = Path(sys.executable).parent
 SOON = 30.0
 
@@ -43,9 +44,9 @@ class Place(NamedTuple):
     port: int
     database: str
 
-    def block(self, kind: str, beginning: str) -> str:
-        """A block of the page, for this place."""
-        (found,) = re.findall(rf"^```{kind}\n({re.escape(beginning)}.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+    def file(self, name: str) -> str:
+        """A file of the example, for this place."""
+        found = (FILES / name).read_text(encoding="utf-8")
         text = found.replace("8081", str(self.port)).replace("/data", str(self.folder))
         text = text.replace("/var/lib/shop", str(self.folder)).replace("/srv/shop/.venv/bin", str(PROGRAMS))
         return str(text)
@@ -88,7 +89,7 @@ def seconds(text: str) -> float:
 def systemd(place: Place) -> Deployment:
     unit = RawConfigParser(strict=False)
     unit.optionxform = str  # type: ignore[assignment,method-assign]
-    unit.read_string(place.block("ini", "# /etc/systemd/system/"))
+    unit.read_string(place.file("shop-worker.service"))
     service = unit["Service"]
     assert service["StateDirectory"] == "shop"
     name, _, store = service["Environment"].partition("=")
@@ -103,13 +104,13 @@ def systemd(place: Place) -> Deployment:
 
 def instructions(place: Place) -> dict[str, str]:
     """The Dockerfile's, but for those that are there several times."""
-    text = place.block("dockerfile", "FROM").replace("\\\n", "")
+    text = place.file("Dockerfile").replace("\\\n", "")
     return dict(line.split(" ", 1) for line in text.splitlines())
 
 
 def docker(place: Place) -> Deployment:
     image = instructions(place)
-    service = yaml.safe_load(place.block("yaml", "# compose.yaml"))["services"]["worker"]
+    service = yaml.safe_load(place.file("compose.yaml"))["services"]["worker"]
     _, _, check = image["HEALTHCHECK"].partition(" CMD ")
     assert service["volumes"] == [f"orders:{image['VOLUME']}"]
     assert service["ports"] == [f"127.0.0.1:{image['EXPOSE']}:{image['EXPOSE']}"]
@@ -134,7 +135,7 @@ def of_pod(pod: dict[str, Any], store: str) -> Deployment:
 
 
 def kubernetes(place: Place) -> Deployment:
-    manifest = yaml.safe_load(place.block("yaml", "# worker.yaml"))
+    manifest = yaml.safe_load(place.file("worker.yaml"))
     template = manifest["spec"]["template"]
     assert manifest["spec"]["selector"]["matchLabels"] == template["metadata"]["labels"]
     assert template["metadata"]["annotations"]["prometheus.io/port"] == str(place.port)
@@ -144,8 +145,8 @@ def kubernetes(place: Place) -> Deployment:
 
 
 def kubernetes_with_sqlite(place: Place) -> Deployment:
-    manifest = yaml.safe_load(place.block("yaml", "# worker.yaml"))
-    changes = yaml.safe_load(place.block("yaml", "# sqlite.yaml"))
+    manifest = yaml.safe_load(place.file("worker.yaml"))
+    changes = yaml.safe_load(place.file("sqlite.yaml"))
     assert (changes["spec"]["replicas"], changes["spec"]["strategy"]["type"]) == (1, "Recreate")
     pod, changed = manifest["spec"]["template"]["spec"], changes["spec"]["template"]["spec"]
     (container,) = changed["containers"]
@@ -233,7 +234,7 @@ def test_systemd_takes_the_unit(place: Place) -> None:
     if analyze is None:
         pytest.skip("needs systemd")
     unit = place.folder / "shop-worker.service"
-    text = place.block("ini", "# /etc/systemd/system/").replace("/srv/shop", str(place.folder))
+    text = place.file("shop-worker.service").replace("/srv/shop", str(place.folder))
     unit.write_text(text.replace("User=shop", "User=root"))
     done = subprocess.run([analyze, "verify", unit], capture_output=True, text=True, check=False)
     assert "shop-worker" not in done.stderr, done.stderr
@@ -242,8 +243,9 @@ def test_systemd_takes_the_unit(place: Place) -> None:
 @pytest.mark.slow
 def test_the_image_gets_effectlog_and_extras_that_there_are(tmp_path: Path) -> None:
     (build,) = re.findall(r"^pip wheel .*$", PAGE, re.MULTILINE)
-    (copied,) = re.findall(r"^COPY (\w+) /\1$", PAGE, re.MULTILINE)
-    (install,) = re.findall(r"^RUN (pip install .*)$", PAGE, re.MULTILINE)
+    dockerfile = (FILES / "Dockerfile").read_text(encoding="utf-8")
+    (copied,) = re.findall(r"^COPY (\w+) /\1$", dockerfile, re.MULTILINE)
+    (install,) = re.findall(r"^RUN (pip install .*)$", dockerfile, re.MULTILINE)
     image = tmp_path / "image"
     into_image = {"PIP_TARGET": str(image), "PIP_NO_DEPS": "1"}
     for command, settings in (

@@ -32,7 +32,7 @@ def install(folder: Path, old: str) -> None:
 
 
 def format_of(store: Path) -> int:
-    (query,) = code_blocks(PAGE, "sql")
+    (query,) = code_blocks(read_page("changelog.md"), "sql")
     with closing(sqlite3.connect(store)) as connection:
         return connection.execute(query.replace("effectlog.", "effectlog_")).fetchone()[0]
 

@@ -46,5 +46,5 @@ def test_the_earlier_build_honours_kept_keys(not_yet_made, tmp_path):
         assert (back.enqueue("refund", "purged"), emit("third")) == (purged, False)
         log.get_run("second").cancel()
         back.command("purge", "--older-than", "0s")
-        assert emit("third"), "its purge frees the key of each run that it deletes, as upgrading.md says"
+        assert emit("third"), "its purge frees the key of each run that it deletes, as the changelog says"
         assert set(Counter(agency.lines("ledger")).values()) == {1}

@@ -45,7 +45,7 @@ def test_the_earlier_build_reads_the_same(not_yet_made: str, tmp_path: Path) -> 
     run("fill_store.py", not_yet_made, "expected.json.gz", environment=dict(os.environ), COMPAT_MAKING="1")
     found = json.loads(run("-c", READ, not_yet_made, environment=environment_of(SECOND)))
     written = expected(tmp_path)
-    # That build lacks the tags of these values, as docs/operations/upgrading.md says, and two later fields.
+    # That build lacks the tags of these values, as the changelog says, and two later fields.
     (later,) = (run_id for run_id, run in written["runs"].items() if run["idempotency_key"] == "later-values")
     assert found["runs"][later]["state"] == written["runs"].pop(later)["state"]
     for run_with_ignore in (one for one in written["runs"].values() if one["task"].endswith("pays_by_card")):
@@ -177,7 +177,7 @@ def start_shop(folder: Path, *starts: str) -> list[str]:
     ("starts", "paid"),
     [
         (["today a-down die", "today"], ["b"]),
-        (["today a-down die", "0.2"], ["b", "a"]),  # As docs/operations/upgrading.md says.
+        (["today a-down die", "0.2"], ["b", "a"]),  # As the changelog says.
         (["today a-down die", "0.2 a-down die", "today"], ["b"]),
     ],
 )
