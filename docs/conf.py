@@ -17,25 +17,8 @@ if TYPE_CHECKING:
     from sphinx.application import Sphinx
     from sphinx.config import Config
 
-# The sidebar. A page of docs/ that is missing here fails the build.
-NAVIGATION = {
-    ("Begin here", ""): "quickstart concepts",
-    ("Guides", "guides/"): (
-        "http mail existing_code cron fastapi django flask task_queues agents idempotent_endpoints testing "
-        "debugging unknown_outcomes transactions long_running approvals schedules child_runs compensation "
-        "concurrency examples"
-    ),
-    ("Operations", "operations/"): (
-        "troubleshooting dashboard workers deployment monitoring code_changes postgresql retention backups "
-        "personal_data reconciliation priorities rate_limits upgrading"
-    ),
-    ("Reference", "reference/"): (
-        "limits errors determinism runs keys ignored_arguments values providers django_settings outbox "
-        "crash_matrix warnings telemetry commands glossary comparison benchmarks api"
-    ),
-    ("Contributing", "contributing/"): "contributing architecture store",
-    ("Releases", ""): "changelog",
-}
+# It gives the sidebar. A page of docs/ that is missing there fails the build.
+CONTENTS = Path(__file__).with_name("contents.md")
 
 project = html_title = "effectlog"
 root_doc = "README"
@@ -105,8 +88,10 @@ def prepare_page(app: Sphinx, name: str, source: list[str]) -> None:
     if (page := Path(app.env.doc2path(name))).suffix == ".md":
         source[0] = without_folder_links(source[0], page)
     if name == root_doc:
-        for (caption, folder), pages in NAVIGATION.items():
-            entries = "\n".join(f"docs/{folder}{page}" for page in pages.split())
+        source[0] += "\n```{toctree}\n:hidden:\n\ndocs/contents\n```\n"
+        for section in CONTENTS.read_text(encoding="utf-8").split("\n## ")[1:]:
+            caption = section.partition("\n")[0]
+            entries = "\n".join(f"docs/{page}" for page in re.findall(r"\(([\w/]+)\.md\)", section))
             source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{entries}\n```\n"
     elif name == "docs/reference/api":
         entries = "\n".join(re.findall(r"\((api/\w+)\.md\)", source[0]))

@@ -1,4 +1,4 @@
-"""Durable tasks and journaled side effects for ordinary Python functions.
+"""Durable execution with journaled side effects for ordinary Python functions.
 
 After a crash a task runs again, but its completed effects do not::
 
@@ -16,7 +16,7 @@ After a crash a task runs again, but its completed effects do not::
         pay("A-42")
 
 Next: ``help(effectlog.effect)``, ``help(effectlog.EffectLog)``, and the command
-``effectlog demo``. The repository has docs/quickstart.md and docs/reference/api.md.
+``effectlog demo``. The repository has docs/quickstart.md and docs/contents.md.
 
 The main names, each with its own help::
 
@@ -37,7 +37,7 @@ The public modules, as in ``help("effectlog.testing")``::
     django         the Django app
     web            the Idempotency-Key header for FastAPI and Starlette
     agents         durable tool calls for pydantic-ai and LangChain
-    ui             the web page for operators
+    ui             the dashboard for operators
     telemetry      spans, metrics and their settings
     codec          how arguments and results are stored
     store          SqliteStore in store.sqlite, PostgresStore in store.postgres

@@ -50,7 +50,7 @@ class Peer:
         return self.packages[0]
 
     def uses(self, store: str) -> bool:
-        """Whether it is measured on this store. No delay to PostgreSQL affects a system with its own server."""
+        """Whether it is measured on this store. The delay can't affect a system with its own server."""
         if store == REMOTE:
             return "postgres" in self.stores and self.missing_server is None
         return store in self.stores

@@ -201,7 +201,7 @@ def _limit(limit: LimitRecord) -> tuple[object, ...]:
 @click.option("--read-only", is_flag=True, help="Allow viewing only; disable all actions.")
 @click.option("--values", is_flag=True, help="Show arguments, results and tracebacks too.")
 def ui(cli: Invocation, port: int, read_only: bool, values: bool) -> None:
-    """Serve a local web page that shows pending decisions, runs and workers. The printed URL works once."""
+    """Serve a local dashboard that shows pending decisions, runs and workers. The printed URL works once."""
     try:
         from effectlog.ui.server import serve  # noqa: PLC0415 - an extra
     except ModuleNotFoundError as error:

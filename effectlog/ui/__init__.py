@@ -1,4 +1,4 @@
-"""A web page for inspecting runs and workers and for making operator decisions.
+"""A dashboard for inspecting runs and workers and for making operator decisions.
 
 Requires the ``ui`` extra.
 """

@@ -46,7 +46,7 @@ _ROUTES = [
 
 
 def asgi(log: EffectLog, authorize: Authorize, *, extra_actions: Collection[str] = ()) -> Starlette:
-    """Return an ASGI application that serves the web page for this log.
+    """Return an ASGI application that serves the dashboard for this log.
 
     Mount it in an application that has opened the log: ``app.mount("/effectlog", asgi(log, authorize=who))``.
     ``who(request, action, name)`` may be sync or async, and is called for every page view and action. It

@@ -17,6 +17,7 @@ from contextlib import closing, contextmanager, nullcontext
 from datetime import UTC, datetime
 from email.message import EmailMessage
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import django
 import pytest

@@ -104,6 +104,22 @@ def test_help_begins_with_an_example() -> None:
     assert {*effectlog.__all__} <= {*dir(effectlog)}
 
 
+@pytest.mark.slow
+def test_each_decorators_help_opens_with_an_example_and_the_two_make_a_program(tmp_path: Path) -> None:
+    examples = [
+        textwrap.dedent(re.match(r".*\n\nFor example::\n\n((?:    .*\n|\n)+)", inspect.getdoc(decorator))[1])
+        for decorator in (effectlog.effect, effectlog.durable_task)
+    ]
+    imports = """
+from effectlog import EffectLog, durable_task, effect, operation_id
+from effectlog.clients.failures import NOT_SENT
+from effectlog.destinations import STRIPE
+"""
+    program = "".join(examples).replace("...", "print('sent'); return operation_id()")
+    done = run_snippet(f"{imports}{program}with EffectLog('shop.db'): pay('A', 1); pay('A', 1)", tmp_path)
+    assert (done.stdout, done.stderr) == ("sent\nsent\n", "")
+
+
 def test_the_names_that_help_lists_exist() -> None:
     _, names, modules = blocks(effectlog)
     listed = {name for row in names.strip().splitlines() for name in row.partition(";")[0].split()[1:]}

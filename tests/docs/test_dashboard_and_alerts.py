@@ -21,6 +21,7 @@ pytest.importorskip("prometheus_client")
 
 from prometheus_client.parser import text_string_to_metric_families
 from support.allowed_warnings import allows
+from support.manual import read_page
 
 pytestmark = allows("no-key")
 
@@ -218,6 +219,12 @@ NIGHTS: dict[str, tuple[dict[str, str], int, set[str]]] = {
     ),
 }
 """What the workers show, the minute at which somebody looks, and the alerts that fire then."""
+
+
+def test_the_page_lists_each_alert_with_its_severity() -> None:
+    (group,) = yaml.safe_load(ALERTS)["groups"]
+    listed = re.findall(r"(?m)^\| `(\w+)` \|.*\| (\w+) \|$", read_page("operations/monitoring.md"))
+    assert listed == [(rule["alert"], rule["labels"]["severity"]) for rule in group["rules"]]
 
 
 @pytest.mark.skipif(PROMTOOL is None, reason="needs promtool, which comes with Prometheus")

@@ -43,6 +43,7 @@ LINKS = [
 def test_a_snippet_runs_and_prints_what_its_page_shows(code: str, shown: str, tmp_path: Path) -> None:
     done = run_snippet(code, tmp_path)
     assert done.returncode == 0, done.stderr
+    assert "EffectLogWarning" not in done.stderr
     assert is_shown(done.stdout, shown or "…"), done.stdout
 
 
@@ -98,10 +99,26 @@ def test_the_commands_and_options_that_a_page_shows_exist(paper: Path) -> None:
         assert {*re.findall(r"--[a-z-]+", arguments)} <= options, name
 
 
-def test_every_page_is_reached_from_the_front_page() -> None:
-    assert {paper.relative_to(ROOT).as_posix() for paper in PAGES} <= set(
-        re.findall(r"\((docs/[\w/]+\.md)", TEXTS[README])
-    )
+def test_the_front_page_leads_to_the_contents_which_list_every_page_by_its_title() -> None:
+    assert "(docs/contents.md)" in TEXTS[README]
+    listed = re.findall(r"(?m)^- \[(.*)\]\((.*?\.md)\)", TEXTS[DOCS / "contents.md"])
+    titles = {page: TEXTS[page].partition("\n")[0].removeprefix("# ") for page in PAGES}
+    assert {DOCS / path: title for title, path in listed} | {DOCS / "contents.md": "Contents"} == titles
+
+
+def test_the_way_to_production_stays_short() -> None:
+    path = [
+        README,
+        *(DOCS / f"{name}.md" for name in ("quickstart", "concepts", "guides/stripe", "production")),
+    ]
+    assert sum(len(TEXTS[page].split()) for page in path) <= 5000
+
+
+def test_every_page_that_the_code_names_exists() -> None:
+    source = "".join(path.read_text(encoding="utf-8") for path in (ROOT / "effectlog").rglob("*.py"))
+    named = re.findall(r"(?<![\w/])docs/[\w/]+\.md(?:#[\w-]+)?", source)
+    assert named
+    assert [link for link in named if not leads_somewhere(README, link)] == []
 
 
 def test_lines_can_be_read_in_an_editor() -> None:
@@ -113,7 +130,7 @@ def test_lines_can_be_read_in_an_editor() -> None:
 def test_the_first_example_sends_nothing_the_second_time(tmp_path: Path) -> None:
     ((_, code),) = snippets(TEXTS[README])
     first, second = run_snippet(code, tmp_path), run_snippet(code, tmp_path)
-    assert first.stdout.startswith("receipt for A-42 ch_")
+    assert first.stdout.startswith("receipt for A-42 pi_")
     assert (second.returncode, second.stdout) == (0, "")
 
 
@@ -122,23 +139,28 @@ START = ROOT / "docs" / "concepts.md"
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("killed_before", "answer"),
-    [('return f"paid by', None), ('return f"ch_', "--applied-text"), ('print("charging"', "--not-applied")],
+    ("line", "answer"),
+    [
+        ("send_invoice(number); KILL", None),
+        ('print("mailing", number); KILL', "--applied"),
+        ('KILL; print("mailing", number)', "--not-applied"),
+    ],
 )
-def test_the_first_script_charges_once_wherever_it_is_killed(
-    killed_before: str, answer: str | None, tmp_path: Path
+def test_the_first_script_mails_once_wherever_it_is_killed(
+    line: str, answer: str | None, tmp_path: Path
 ) -> None:
     ((_, code),) = snippets(TEXTS[START])
-    kill = "import os, sys; sys.stdout.flush(); os.kill(os.getpid(), 9); "
-    starts = [run_snippet(code.replace(killed_before, kill + killed_before), tmp_path)]
+    kill = "import os, sys; sys.stdout.flush(); os.kill(os.getpid(), 9)"
+    killed = code.replace(line.replace("KILL", "").strip("; "), line.replace("KILL", kill))
+    starts = [run_snippet(killed, tmp_path)]
     assert starts[0].returncode == KILLED
     if answer:
         starts.append(run_snippet(code, tmp_path))
-        assert "RunHeld" in starts[-1].stderr
+        assert starts[-1].stdout == "1 may have been sent\nmailing 2\n"
         (command,) = re.findall(rf"^effectlog (resolve .* {answer} .*)", TEXTS[START], re.MULTILINE)
-        assert Terminal(tmp_path, str(tmp_path / "shop.db"))(*shlex.split(command)).code == 0
+        assert Terminal(tmp_path, str(tmp_path / "mail.db"))(*shlex.split(command)).code == 0
     starts.append(run_snippet(code, tmp_path))
-    assert "".join(start.stdout for start in starts) == "charging 1999\npaid by ch_A-42\n"
+    assert sorted(re.findall(r"mailing (\d)", "".join(start.stdout for start in starts))) == ["1", "2"]
 
 
 def test_the_headline_figures_are_those_of_the_figures_page() -> None:

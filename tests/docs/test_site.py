@@ -89,9 +89,9 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(
 
         await page.goto(site)
         await expect(page.locator("h1")).to_contain_text("effectlog")
-        await expect(page.locator("article img[src$='timeline.svg']")).to_be_in_viewport(ratio=1)
+        await expect(page.locator("article pre", has_text="bin/pytest")).to_be_in_viewport(ratio=1)
         await page.locator(".copybtn").first.click()
-        assert "@durable_task" in await page.evaluate("navigator.clipboard.readText()")
+        assert "effectlog demo" in await page.evaluate("navigator.clipboard.readText()")
         sidebar = await page.locator(".sidebar-tree a").evaluate_all("links => links.map(a => a.href)")
         assert sorted(sidebar) == [site + name for name in PAGES]
         for url in sidebar[::stride]:

@@ -23,7 +23,7 @@ CODE = {
 }
 PAPERS = {
     path.name: "\n".join([*code_blocks(text, "python"), *code_blocks(text, "py")])
-    for path in [ROOT / "README.md", *PAGES]
+    for path in [ROOT / "README.md", ROOT / "effectlog" / "llms.txt", *PAGES]
     if (text := path.read_text(encoding="utf-8"))
 }
 CLIENTS = re.compile(r"(Client|Session|\bclient)$")
@@ -87,6 +87,20 @@ async def task():
         "awaited builds boto3.client",
     ]
     assert sum(code.count("@effect") for code in [*CODE.values(), *PAPERS.values()]) > 10
+
+
+def held_by_an_outage(code: str) -> list[str]:
+    calls = (node for node in ast.walk(ast.parse(code)) if isinstance(node, ast.Call))
+    effects = [ast.unparse(call) for call in calls if ast.unparse(call.func) == "effect"]
+    return [one for one in effects if "in_doubt='hold'" in one and "not_applied=" not in one]
+
+
+@pytest.mark.parametrize("where", [*CODE, *PAPERS])
+def test_no_effect_waits_for_a_person_after_a_refused_connection(where: str) -> None:
+    planted = '\n@effect(key="planted", in_doubt="hold")\ndef mail(): ...'
+    assert held_by_an_outage({**CODE, **PAPERS}[where] + planted) == [
+        "effect(key='planted', in_doubt='hold')"
+    ]
 
 
 @pytest.mark.parametrize("where", CODE)
@@ -160,6 +174,6 @@ def test_the_page_installs_exactly_what_each_example_imports() -> None:
     for row, arguments in re.findall(r"^(\|.*)`pip install -e (.*)` \|$", page, re.MULTILINE):
         places = [ROOT / link for link in re.findall(r"\(\.\./\.\./(examples/.*?)\)", row)]
         files = {file for place in places for file in (place.glob("*.py") if place.is_dir() else [place])}
-        assert {".", *shlex.split(arguments)} == packages(files), row
+        assert {".", *shlex.split(arguments)} == {".", *packages(files)}, row
         listed |= files
     assert listed == {ROOT / name for name in CODE}

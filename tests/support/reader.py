@@ -18,6 +18,8 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
+from support import ROOT
+
 SOON = 30.0
 VARYING = (
     r"\b[0-9a-f]{32}\b|\b[0-9a-f]{8}(-[0-9a-f-]{27})?\b|\b\d[\d.]* m?s\b|\b\d+ min( \d+ s)?\b"
@@ -106,8 +108,9 @@ def _with_free_ports(page: str) -> str:
 
 def surprises(page: str, folder: Path) -> Iterator[str]:
     """Follow the page, and yield each command that prints something else than the page shows."""
+    page = _with_free_ports(page).replace("/path/to/effectlog", str(ROOT))
     with closing(Shell(folder)) as shell:
-        for language, block in re.findall(r"(?ms)^```(\w+)\n(.*?)^```", _with_free_ports(page)):
+        for language, block in re.findall(r"(?ms)^```(\w+)\n(.*?)^```", page):
             if name := re.match(r"# ([\w/]+\.\w+)\n", block):
                 (folder / name[1]).parent.mkdir(parents=True, exist_ok=True)
                 (folder / name[1]).write_text(block, encoding="utf-8")

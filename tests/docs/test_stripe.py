@@ -1,0 +1,77 @@
+"""What the Stripe guide and the page on providers advise beside the commands that ``test_pages`` follows."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+from support.manual import read_page
+from support.reader import surprises
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+CHECKOUT = read_page("guides/stripe.md").partition("```console")[0]
+START = """
+```console
+$ export EFFECTLOG_STORE=shop.db
+$ python /path/to/effectlog/examples/local_providers.py 8000 8025 &
+listening
+"""
+
+
+def follow(steps: str, folder: Path) -> None:
+    if found := list(surprises(f"{CHECKOUT}{START}{steps.lstrip()}```\n", folder)):
+        pytest.fail("\n".join(found), pytrace=False)
+
+
+def test_after_an_outage_of_the_mail_server_only_the_receipt_is_sent(tmp_path: Path) -> None:
+    steps = """
+$ sed -i.bak s/8025/8026/ checkout.py; python checkout.py A-1 pm_visa monday
+stripe: charged pm_visa
+unfinished: try again
+$ mv checkout.py.bak checkout.py; python checkout.py A-1 pm_visa monday
+mail: accepted ann@example.com
+paid by pi_1
+"""
+    follow(steps, tmp_path)
+
+
+def test_a_kill_that_is_repeated_with_another_day_charges_nothing_and_can_be_resolved(tmp_path: Path) -> None:
+    steps = """
+$ CRASH=1 python checkout.py A-1 pm_visa monday
+stripe: charged pm_visa
+Killed
+$ python checkout.py A-1 pm_visa tuesday
+an earlier payment is being checked
+$ effectlog resolve --key order:A-1 charge --applied-text pi_1 --by ann
+…
+$ python checkout.py A-1 pm_visa monday
+mail: accepted ann@example.com
+paid by pi_1
+"""
+    follow(steps, tmp_path)
+
+
+def test_a_changed_request_after_a_stored_400_is_held_until_it_gets_a_new_operation(tmp_path: Path) -> None:
+    (advice,) = re.findall(
+        r"`(effectlog\s+resolve[^`]*--new-operation[^`]*)`", read_page("reference/providers.md")
+    )
+    resolve = " ".join(advice.split()).replace("KEY EFFECT", "order:A-1 charge")
+    steps = f"""
+$ python checkout.py A-1 pm_unknown monday
+stripe: no such card
+unfinished: try again
+$ sed -i.bak 's/payment_method=card/payment_method="pm_visa"/' checkout.py
+$ python checkout.py A-1 pm_unknown monday
+stripe: this key was used with other parameters
+an earlier payment is being checked
+$ {resolve.replace(" --new-operation", "")} > /dev/null 2>&1; python checkout.py A-1 pm_unknown monday
+stripe: this key was used with other parameters
+an earlier payment is being checked
+$ {resolve} > /dev/null 2>&1; python checkout.py A-1 pm_unknown monday
+stripe: charged pm_visa
+mail: accepted ann@example.com
+paid by pi_1
+"""
+    follow(steps, tmp_path)
