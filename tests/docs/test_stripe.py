@@ -6,12 +6,12 @@ import re
 from pathlib import Path
 
 import pytest
-from support.manual import read_page
+from support.manual import read_page, saved_files
 from support.reader import surprises
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
-CHECKOUT = read_page("guides/stripe.md").partition("```console")[0]
+FILES = "".join(f"```py\n{code}```\n" for code in saved_files(read_page("guides/stripe.md")).values())
 START = """
 ```console
 $ export EFFECTLOG_STORE=shop.db
@@ -21,7 +21,7 @@ listening
 
 
 def follow(steps: str, folder: Path) -> None:
-    if found := list(surprises(f"{CHECKOUT}{START}{steps.lstrip()}```\n", folder)):
+    if found := list(surprises(f"{FILES}{START}{steps.lstrip()}```\n", folder)):
         pytest.fail("\n".join(found), pytrace=False)
 
 
@@ -29,7 +29,7 @@ def test_after_an_outage_of_the_mail_server_only_the_receipt_is_sent(tmp_path: P
     steps = """
 $ sed -i.bak s/8025/8026/ checkout.py; python checkout.py A-1 pm_visa monday
 stripe: charged pm_visa
-unfinished: try again
+unfinished
 $ mv checkout.py.bak checkout.py; python checkout.py A-1 pm_visa monday
 mail: accepted ann@example.com
 paid by pi_1
@@ -53,6 +53,27 @@ paid by pi_1
     follow(steps, tmp_path)
 
 
+def test_the_periodic_job_finishes_a_killed_click_and_charges_no_replaced_card(tmp_path: Path) -> None:
+    steps = """
+$ CRASH=1 python orders.py A-1 pm_visa monday
+stripe: charged pm_visa
+Killed
+$ python orders.py A-1 pm_visa tuesday
+an earlier payment is being checked
+$ sed -i.bak s/8000/8001/ checkout.py; python orders.py A-2 pm_old monday; python orders.py A-2 pm_new monday
+unfinished
+unfinished
+$ mv checkout.py.bak checkout.py; python orders.py; python orders.py
+stripe: repeats its answer
+mail: accepted ann@example.com
+paid by pi_1
+stripe: charged pm_new
+mail: accepted ann@example.com
+paid by pi_2
+"""
+    follow(steps, tmp_path)
+
+
 def test_a_changed_request_after_a_stored_400_is_held_until_it_gets_a_new_operation(tmp_path: Path) -> None:
     (advice,) = re.findall(
         r"`(effectlog\s+resolve[^`]*--new-operation[^`]*)`", read_page("reference/providers.md")
@@ -61,14 +82,14 @@ def test_a_changed_request_after_a_stored_400_is_held_until_it_gets_a_new_operat
     steps = f"""
 $ python checkout.py A-1 pm_unknown monday
 stripe: no such card
-unfinished: try again
+unfinished
 $ sed -i.bak 's/payment_method=card/payment_method="pm_visa"/' checkout.py
 $ python checkout.py A-1 pm_unknown monday
 stripe: this key was used with other parameters
-an earlier payment is being checked
+unfinished
 $ {resolve.replace(" --new-operation", "")} > /dev/null 2>&1; python checkout.py A-1 pm_unknown monday
 stripe: this key was used with other parameters
-an earlier payment is being checked
+unfinished
 $ {resolve} > /dev/null 2>&1; python checkout.py A-1 pm_unknown monday
 stripe: charged pm_visa
 mail: accepted ann@example.com
