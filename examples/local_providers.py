@@ -3,7 +3,7 @@
 Each request prints a line. Nothing is charged or delivered. These values cause trouble:
 
 - The card ``pm_empty`` is declined. So is ``pm_payday``, but only the first time.
-- The card ``pm_flaky`` is charged, but the answer is lost.
+- The card ``pm_flaky`` is charged, but the answer is lost. For ``pm_flaky_empty``, a decline is lost.
 - The card ``pm_unknown`` gets a 400, which is stored under its idempotency key.
 - Mail to ``typo@...`` is refused for good.
 """
@@ -32,7 +32,7 @@ def charge(form: dict[str, str]) -> Answer:
     card = form.get("payment_method", "")
     if card == "pm_unknown":
         return error(400, "invalid_request_error", "no such card")
-    if card == "pm_empty" or card in until_payday:
+    if "empty" in card or card in until_payday:
         until_payday.discard(card)
         return error(402, "card_error", "declined")
     charged.append(card)
@@ -46,7 +46,7 @@ class Stripe(BaseHTTPRequestHandler):
         form = dict(parse_qsl(self.rfile.read(int(self.headers["Content-Length"])).decode()))
         if key not in requests:
             requests[key] = form, (answer := charge(form))
-            if form.get("payment_method") == "pm_flaky":
+            if "flaky" in form.get("payment_method", ""):
                 return
         elif requests[key][0] != form:
             answer = error(400, "idempotency_error", "this key was used with other parameters")

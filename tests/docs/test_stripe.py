@@ -11,7 +11,9 @@ from support.reader import surprises
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
-FILES = "".join(f"```py\n{code}```\n" for code in saved_files(read_page("guides/stripe.md")).values())
+PAGE = read_page("guides/stripe.md")
+SAVED = [*saved_files(PAGE).values(), saved_files(read_page("operations/backups.md"))["block.py"]]
+FILES = "".join(f"```py\n{code}```\n" for code in SAVED)
 START = """
 ```console
 $ export EFFECTLOG_STORE=shop.db
@@ -74,6 +76,44 @@ paid by pi_2
     follow(steps, tmp_path)
 
 
+def test_a_cancelled_order_stops_no_other_in_the_periodic_job(tmp_path: Path) -> None:
+    steps = """
+$ python orders.py A-1 pm_flaky monday; python orders.py A-2 pm_flaky monday
+…
+$ effectlog retry --key order:A-1; effectlog cancel --key order:A-1
+…
+$ python orders.py
+A-1 needs a person: …
+stripe: repeats its answer
+mail: accepted ann@example.com
+paid by pi_2
+"""
+    follow(steps, tmp_path)
+
+
+def test_another_card_follows_a_lost_decline_once_a_person_has_resolved_it(tmp_path: Path) -> None:
+    (resolve,) = re.findall(r"(?m)^effectlog resolve .*", PAGE)
+    steps = f"""
+$ python orders.py A-6 pm_flaky_empty monday; python orders.py; python orders.py A-6 pm_visa monday
+stripe: declined
+unfinished
+stripe: repeats its answer
+declined
+an earlier payment is being checked
+$ effectlog doctor > /dev/null 2>&1 || echo reported
+reported
+$ {resolve} > /dev/null 2>&1; python orders.py A-6 pm_visa monday
+stripe: charged pm_visa
+mail: accepted ann@example.com
+paid by pi_1
+"""
+    follow(steps, tmp_path)
+
+
+def test_an_order_that_is_blocked_after_a_restore_charges_nothing(tmp_path: Path) -> None:
+    follow("$ python block.py; python checkout.py A-1 pm_visa monday\npaid before the restore\n", tmp_path)
+
+
 def test_a_changed_request_after_a_stored_400_is_held_until_it_gets_a_new_operation(tmp_path: Path) -> None:
     (advice,) = re.findall(
         r"`(effectlog\s+resolve[^`]*--new-operation[^`]*)`", read_page("reference/providers.md")
@@ -82,7 +122,7 @@ def test_a_changed_request_after_a_stored_400_is_held_until_it_gets_a_new_operat
     steps = f"""
 $ python checkout.py A-1 pm_unknown monday
 stripe: no such card
-unfinished
+declined
 $ sed -i.bak 's/payment_method=card/payment_method="pm_visa"/' checkout.py
 $ python checkout.py A-1 pm_unknown monday
 stripe: this key was used with other parameters
