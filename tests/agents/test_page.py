@@ -12,6 +12,7 @@ from support.scripted_agents import scripted, twice
 from support.snippets import code_blocks, snippets
 
 from effectlog import effect
+from effectlog.clients.failures import NOT_SENT
 from effectlog.testing import crash_matrix
 
 PAGE = read_page("guides/agents.md")
@@ -75,4 +76,5 @@ def test_no_crash_books_an_amount_twice_or_loses_the_booking(budget):
 def test_the_rules_for_tools_are_accepted():
     capability = pytest.importorskip("effectlog.agents.pydantic_ai", exc_type=ImportError).EffectlogDurability
     (fragment,) = code_blocks(PAGE, "py")
-    assert isinstance(eval(fragment, {"EffectlogDurability": capability, "effect": effect}), capability)
+    imported = {"EffectlogDurability": capability, "effect": effect, "NOT_SENT": NOT_SENT}
+    assert isinstance(eval(fragment, imported), capability)
