@@ -308,5 +308,6 @@ def test_a_log_line_begins_with_the_cause_and_ends_with_the_exceptions_step(
         )
         error = user.call()
     assert caplog.messages[-1].startswith(f"effectlog: {cause}")
-    assert re.split(r"(?:dead letter|is held)\. ", caplog.messages[-1])[1] in error
+    assert re.split(r"(?:dead letter|is held|for a decision)\. ", caplog.messages[-1])[1] in error
+    assert ("is held for a decision" in caplog.messages[-1]) == (trouble == "lost"), "alerts search for it"
     assert error.startswith(cause) == ("is held" in error)

@@ -22,6 +22,7 @@ from effectlog._core.next_step import Situation, look_first, next_step, why_it_i
 from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag
 from effectlog.store.rows import NewRun
+from effectlog.store.rules.holds_and_waits import doubts_that_hold
 from effectlog.store.rules.undo import is_child
 
 logger = logging.getLogger("effectlog")
@@ -41,10 +42,13 @@ def report_end(
     raised = _raised(error)
     if moved.state is RunState.HELD:
         now = _situation(attempt, command, moved.state)
+        # Users' alerts search for these words, as for "is a dead letter".
+        held = "held for a decision" if doubts_that_hold(now.effects, asked=bool(now.asked)) else "held"
         logger.warning(
             # Omit the errors' texts, because they may contain a destination's response.
-            "effectlog: %s, so run %s is held. %s",
-            *(why_it_is_held(now), _named(attempt), next_step(now).line(store_flag(attempt.store_name))),
+            "effectlog: %s, so run %s is %s. %s",
+            *(why_it_is_held(now), _named(attempt), held),
+            next_step(now).line(store_flag(attempt.store_name)),
             exc_info=raised if command.outcome is AttemptOutcome.ERROR else None,
             extra=attempt.extra,
         )
