@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from sphinx.application import Sphinx
     from sphinx.config import Config
 
-# It gives the sidebar. A page of docs/ that is missing there fails the build.
+# The sidebar lists the pages that contents.md links. A page of docs/ that is missing there fails the build.
 CONTENTS = Path(__file__).with_name("contents.md")
 
 project = html_title = "effectlog"
