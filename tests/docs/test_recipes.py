@@ -8,6 +8,7 @@ import pytest
 import requests
 from support import peers
 from support.manual import read_page
+from support.snippets import run_snippet
 
 from effectlog import RunFailed, RunHeld, durable_task, effect
 from effectlog.clients.failures import NOT_SENT
@@ -15,6 +16,7 @@ from effectlog.clients.failures import NOT_SENT
 PAGE = read_page("concepts.md")
 (TASK,) = re.findall(r"`@durable_task\(key=\.\.\., (.*?)\)`", PAGE)
 RESEND, HOLD = re.findall(r"(?m)^\| has no key[^|]*\| `(.*?)` \|", PAGE)
+(NIGHTLY_KEY,) = re.findall(r"pass\s+the\s+day\s+too:\s+`(.*?)`", PAGE)
 (OWN_CHECK,) = re.findall(r"declare\s+its\s+error:\s+`(.*?)`", PAGE)
 
 
@@ -71,3 +73,31 @@ def test_an_effects_own_check_leaves_a_doubt_unless_it_is_declared(
     with pytest.raises(raised):
         sender(recipe, {})(1)
     assert len(effect_log.sync.list_doubts()) == doubts
+
+
+NIGHTLY = """
+import os
+from effectlog import EffectLog, durable_task, effect
+from effectlog.clients.failures import NOT_SENT
+
+@durable_task({key}, {task})
+@effect(key="mail", {recipe})
+def send_digest(day, user_id):
+    print(day, user_id, flush=True)
+
+with EffectLog("mail.db"):
+    for day in {days}:
+        for user_id in ("ann", "bob"):
+            send_digest(day, user_id)
+            {after_a_mail}
+"""
+
+
+@pytest.mark.slow
+def test_the_whole_loop_of_an_earlier_night_sends_only_what_a_kill_left_out(tmp_path) -> None:
+    def night(days: list[str], after_a_mail: str = "") -> list[str]:
+        code = NIGHTLY.format(key=NIGHTLY_KEY, task=TASK, recipe=HOLD, days=days, after_a_mail=after_a_mail)
+        return run_snippet(code, tmp_path).stdout.splitlines()
+
+    assert night(["monday"], "os.kill(os.getpid(), 9)") == ["monday ann"]
+    assert night(["monday", "tuesday"]) == ["monday bob", "tuesday ann", "tuesday bob"]
