@@ -29,10 +29,28 @@ def follow(steps: str, folder: Path) -> None:
 
 def test_after_an_outage_of_the_mail_server_only_the_receipt_is_sent(tmp_path: Path) -> None:
     steps = """
-$ sed -i.bak s/8025/8026/ checkout.py; python checkout.py A-1 pm_visa monday
+$ sed -i.bak s/8025/8026/ checkout.py; for n in 1 2; do python checkout.py A-$n pm_visa monday; done
+stripe: charged pm_visa
+unfinished
 stripe: charged pm_visa
 unfinished
 $ mv checkout.py.bak checkout.py; python checkout.py A-1 pm_visa monday
+mail: accepted ann@example.com
+paid by pi_1
+$ python checkout.py A-2 pm_visa tuesday 2> warnings.txt; grep -c other-try warnings.txt
+mail: accepted ann@example.com
+paid by pi_2
+1
+"""
+    follow(steps, tmp_path)
+
+
+def test_a_corrected_address_after_a_decline_gets_the_only_receipt(tmp_path: Path) -> None:
+    steps = """
+$ python checkout.py A-1 pm_empty monday typo@example.com; python checkout.py A-1 pm_visa monday
+stripe: declined
+declined
+stripe: charged pm_visa
 mail: accepted ann@example.com
 paid by pi_1
 """
