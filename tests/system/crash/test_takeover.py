@@ -128,10 +128,8 @@ async def test_a_restart_under_the_same_name_does_not_own_what_the_dead_one_owne
         first = spawn("--lease=30", "--name=A", pause_at="accepted")
         await asyncio.to_thread(first.wait_for, "reached accepted")
         await asyncio.to_thread(first.kill)
-        killed = time.monotonic()
-        spawn("--lease=30", "--name=A")
-        assert await run.result(timeout=10) == "done:one"
-        assert time.monotonic() - killed < SOON
+        await asyncio.to_thread(spawn("--lease=30", "--name=A").wait_for, "ready")
+        assert await run.result(timeout=SOON) == "done:one"
         record = await run.record()
     assert [(a.worker, a.outcome) for a in record.attempts] == [("A", "expired"), ("A", "succeeded")]
 
@@ -159,7 +157,7 @@ async def test_killed_between_two_effects_it_resumes_at_the_third(
         first = spawn("--concurrency=1", pause_at="third")
         await asyncio.to_thread(first.wait_for, "reached third")
         await asyncio.to_thread(first.kill)
-        spawn("--concurrency=1")
+        await asyncio.to_thread(spawn("--concurrency=1").wait_for, "ready")
         assert await run.result(timeout=10) == ["done:one", "done:two", "done:three"]
     assert [request.operation for request in destination.requests()] == ["one", "two", "three"]
 
@@ -176,6 +174,7 @@ async def test_side_by_side_effects_are_replayed_in_any_order_with_their_own_val
     async with EffectLog(store, check_store=False) as log:
         run = await log.enqueue(crash_tasks.gathers, 8)
         first = spawn()
+        await asyncio.to_thread(first.wait_for, "ready")
         await asyncio.to_thread(destination.wait_for_requests, chance.randrange(1, 8))
         await asyncio.to_thread(first.kill)
         before = {effect.key: effect for effect in (await run.record()).effects}
