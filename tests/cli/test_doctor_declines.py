@@ -99,3 +99,16 @@ async def test_the_command_for_many_retries_only_the_runs_that_were_advised_to(t
         sent.clear()
         await fail(log, range(3), "down")
         assert (len(await log.list_runs(state="succeeded")), len(sent)) == (3, 3)
+
+
+async def test_the_command_for_many_names_the_worker_that_then_sends_each_request_once(there) -> None:
+    async with there.log() as log:
+        await fail(log, range(3), "down")
+        _, advice = there.inside("doctor").out.split("With a worker running")
+        down.clear()
+        sent.clear()
+        async with log.worker():
+            assert there.inside(*shlex.split(COMMAND.findall(advice)[0])[1:]).code == 0
+            for run in await log.list_runs():
+                await (await log.get_run(run.id)).result(timeout=20)
+        assert len(sent) == 3
