@@ -18,6 +18,7 @@ from typing import Any
 
 import aiosqlite
 import pytest
+from support.allowed_warnings import allows
 from support.callers import BLOCKING, from_sqlite3
 from support.polling import eventually
 
@@ -252,7 +253,11 @@ def an_import(path: str) -> Iterator[None]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("busy", [another_process, an_import])
+@pytest.mark.parametrize(
+    "busy",
+    # If the import takes the lock just after the started record, the effect returns early, and warns.
+    [another_process, pytest.param(an_import, marks=allows("not-durable"))],
+)
 async def test_who_waits_for_others_goes_on_waiting(path: str, busy: Callable[..., Any]) -> None:
     async with EffectLog(path) as log, log.worker():
         run = await log.enqueue(other, "patient")
