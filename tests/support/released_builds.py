@@ -19,8 +19,8 @@ import pytest
 from support.shared_folders import made_once
 
 ROOT = Path(__file__).parents[2]
-RELEASES = ("647e976", "6eef58e", "23a7a89", "5665f57", "30e28e9", "8bcc853")
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = RELEASES
+RELEASES = ("647e976", "6eef58e", "23a7a89", "5665f57", "30e28e9", "8bcc853", "3339de4")
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH = RELEASES
 LATEST = RELEASES[-1]
 _WHOLE_NAMES = {
     FIRST: "647e976c0052dd5a395631408ede764be420d868",
@@ -29,6 +29,7 @@ _WHOLE_NAMES = {
     FOURTH: "5665f57c150191385ef917a33e1ac1c0e8875498",
     FIFTH: "30e28e9251cde58b3b96931c3f675fbe73a0a245",
     SIXTH: "8bcc8531a5a44a90e59be9695756e2bf2e2683f1",
+    SEVENTH: "3339de47489eb1160205b8752c49add956a1d841",
 }
 _AIOSQLITE = "0.22.1"
 """What the first two builds work with: they reach into its connections."""

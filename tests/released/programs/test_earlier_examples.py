@@ -19,6 +19,7 @@ from support.released_builds import (
     LATEST,
     ROOT,
     SECOND,
+    SEVENTH,
     SIXTH,
     THIRD,
     environment_of,
@@ -51,6 +52,8 @@ PAGES = [
     (FIFTH, "docs"),
     (SIXTH, "README.md"),
     (SIXTH, "docs"),
+    (SEVENTH, "README.md"),
+    (SEVENTH, "docs"),
 ]
 """Every page of them that shows a program, or the folder of those pages."""
 PROMISES = [
@@ -64,6 +67,11 @@ That of the trace is left out on purpose: it wants a killed attempt to be missin
 """
 TYPES_ARE_KEPT = "tests/typing/test_decorators.py::test_right_calls_pass_and_wrong_ones_are_flagged"
 AN_EXAMPLE_RUNS = "tests/examples/test_examples.py::test_it_runs_from_a_clean_folder_and_counts_what_it_says"
+ALL_EXAMPLES = [
+    "tests/examples/test_examples.py::test_an_example_prints_its_output_without_warnings_or_leftover_files",
+    "tests/examples/test_examples.py::test_both_workers_export_one_trace_over_otlp",
+    "tests/examples/test_webhook.py",
+]
 EXAMPLE_TESTS = {
     THIRD: [TYPES_ARE_KEPT, "tests/examples"],
     FIFTH: [
@@ -72,13 +80,10 @@ EXAMPLE_TESTS = {
         f"{AN_EXAMPLE_RUNS}[web_shop_story]",
         "tests/examples/test_examples.py::test_who_is_on_call_finds_the_one_order_that_matters",
     ],
-    SIXTH: [
-        "tests/examples/test_examples.py::test_an_example_prints_its_output_without_warnings_or_leftover_files",
-        "tests/examples/test_examples.py::test_both_workers_export_one_trace_over_otlp",
-        "tests/examples/test_webhook.py",
-    ],
+    SIXTH: ALL_EXAMPLES,
+    SEVENTH: ALL_EXAMPLES,
 }
-"""The examples of the third and the sixth build, and those that had changed by the fifth.
+"""The examples of the third, the sixth and the seventh build, and those that had changed by the fifth.
 
 The fourth build's examples are the fifth's, except for the place of three imports of the standard library.
 """
@@ -91,7 +96,7 @@ def programs_of(page: Path) -> dict[str, str]:
 
 def released_programs(commit: str, page: str) -> dict[str, str]:
     place = laid_out(commit, page) / page
-    pages = sorted(place.glob("*.md")) if place.is_dir() else [place]
+    pages = sorted(place.rglob("*.md")) if place.is_dir() else [place]
     return {code: name for one in pages for code, name in programs_of(one).items()}
 
 
@@ -209,7 +214,7 @@ async def ship(parcel: str) -> str:
 
 @pytest.mark.slow
 @pytest.mark.gate_runs(THIRD, LATEST)
-@pytest.mark.parametrize("commit", [SECOND, THIRD, SIXTH])
+@pytest.mark.parametrize("commit", [SECOND, THIRD, SIXTH, SEVENTH])
 async def test_the_example_of_the_page_gives_every_guarantee_and_serves_a_worker(commit: str) -> None:
     example = runpy.run_path(str(laid_out(commit, EXAMPLE) / EXAMPLE))
     shared, clock = [example["Database"]()], MovableClock()

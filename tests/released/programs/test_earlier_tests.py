@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from support.lanes import NEEDS
-from support.released_builds import LATEST, ROOT, SECOND, SIXTH, THIRD, failed_tests, laid_out
+from support.released_builds import LATEST, ROOT, SECOND, SEVENTH, SIXTH, THIRD, failed_tests, laid_out
 
 INTERNAL = re.compile(
     r"^\s*(from|import) effectlog\.(?!blocking|clients|destinations|errors|telemetry|testing|ui)"
@@ -52,6 +52,7 @@ DIFFERENT = {
     SECOND: SINCE_SECOND | SINCE_BOTH,
     THIRD: SINCE_THIRD | SINCE_BOTH | HINTS | {"test_so_is_one_of_an_effect_a_call_and_a_retry": _HINT},
     SIXTH: HINTS | {"test_a_foreign_keyword_of_an_effect_a_call_or_a_retry_is_refused": _HINT},
+    SEVENTH: {},
 }
 """For each released build, the tests of what differs on purpose today, and why."""
 STEADIED = {
@@ -159,7 +160,7 @@ MENDED = {
 }
 """Flaws of the earlier tests: a thread of another test may end meanwhile, a busy loop connects late, and the
 metrics name the effects of other tests, some of which have "secret" in their names."""
-REPLACED = {SECOND: REWORDED | ADVICE | MENDED, THIRD: REWORDED | ADVICE | MENDED, SIXTH: ADVICE}
+REPLACED = {SECOND: REWORDED | ADVICE | MENDED, THIRD: REWORDED | ADVICE | MENDED, SIXTH: ADVICE, SEVENTH: {}}
 """For each released build, the pieces of its tests that are replaced before they run."""
 AS_BLIND_AS_THEN = """
 import collections
@@ -169,8 +170,8 @@ from effectlog._core.checks import declarations
 user_warnings.unraised = collections.deque(maxlen=0)
 declarations.warn_caller = user_warnings.warn
 """
-"""The earlier tests passed although they warned, because an error filter didn't work."""
-ALWAYS_RUN = {SIXTH: ["tests/_core/effects/test_replay.py"]}
+"""Before 0.5, tests passed although they warned, because an error filter didn't work."""
+ALWAYS_RUN = {SEVENTH: ["tests/_core/effects/test_replay.py"]}
 """A new release has no changed test yet, and pytest must not get an empty list."""
 
 
@@ -273,8 +274,9 @@ def test_it_passes_as_it_was(commit: str, tmp_path: Path) -> None:
     quick = "not long and not slow and not timed and not history"
     # What differs on purpose fails halfway, and another test would be blamed for the log that it leaves open.
     left_open = "-Wignore::pytest.PytestUnraisableExceptionWarning"
-    with (tmp_path / "tests" / "conftest.py").open("a", encoding="utf-8") as conftest:
-        conftest.write(AS_BLIND_AS_THEN)
+    if commit in (SECOND, THIRD, SIXTH):
+        with (tmp_path / "tests" / "conftest.py").open("a", encoding="utf-8") as conftest:
+            conftest.write(AS_BLIND_AS_THEN)
     failed = failed_tests(tmp_path, ["-n2", "-m", quick, left_open, f"--basetemp={tmp_path}/base", *changed])
     names = {name.rpartition("::")[2].partition("[")[0] for name in failed}
     assert names == set(DIFFERENT[commit])
