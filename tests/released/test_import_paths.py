@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import ast
-import re
+import json
+import os
 import shutil
 import subprocess
 import sys
@@ -14,8 +14,10 @@ import pytest
 import yaml
 from hatchling.builders.wheel import WheelBuilder
 from released.face.__main__ import all_paths
+from released.face.exported import exported, face_of
+from released.face.narrower import narrower
 from released.face.offered import FOR_PROGRAMS, FOR_STORES, offered
-from support.released_builds import RELEASES, laid_out
+from support.released_builds import FIRST, RELEASES, SECOND, environment_of, laid_out
 
 import effectlog
 
@@ -117,14 +119,26 @@ def test_star_imports_bring_no_new_name_that_shadows_a_users_own() -> None:
 
 @pytest.mark.parametrize("build", RELEASES)
 def test_every_name_in_a_public_modules_all_is_still_there(build: str) -> None:
-    root = laid_out(build, "effectlog")
-    names = []
-    for file in (root / "effectlog").rglob("*.py"):
-        path = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
-        listed = re.search(
-            r"^__all__ = (\[.*?\])", file.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL
-        )
-        if listed and "._" not in path:
-            names += [(path, name) for name in ast.literal_eval(listed[1])]
+    names = [*exported(laid_out(build, "effectlog"))]
     assert ("effectlog.telemetry", "configure") in names
     assert [one for one in names if not hasattr(import_module(one[0]), one[1])] == []
+
+
+REDEFINED = {
+    FIRST: {"EffectLog", "producing", "resolving", "unwatch", "watch"},
+    SECOND: {"Counts", "resolving", "unwatch", "watch"},
+}
+"""Where the third build disagrees, and so holds: in telemetry's hooks, and in ``EffectLog.administration``."""
+
+
+@pytest.mark.slow
+@pytest.mark.history
+@pytest.mark.parametrize("build", RELEASES)
+def test_every_name_in_a_public_modules_all_takes_the_calls_that_it_took(build: str, tmp_path: Path) -> None:
+    """The recorded face has signatures only of the names in ``offered.py``, so this asks the build itself."""
+    environment = environment_of(build)
+    environment["PYTHONPATH"] += os.pathsep + str(Path(__file__).parents[1])
+    command = [sys.executable, "-m", "released.face.exported"]
+    then = json.loads(subprocess.check_output(command, cwd=tmp_path, env=environment))
+    lost = [*narrower(then, face_of(exported(laid_out(build, "effectlog"))))]
+    assert {one.partition(":")[0].rpartition(".")[2] for one in lost} == REDEFINED.get(build, set()), lost

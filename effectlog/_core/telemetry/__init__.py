@@ -51,7 +51,7 @@ __all__ = [
 
 
 @harmless(SILENT)
-def observe(attempt: ObservedAttempt, *, called: bool) -> Observer:
+def observe(attempt: ObservedAttempt, *, called: bool = False) -> Observer:
     """Start observing an attempt. Call this in the attempt's own asyncio task, whose context ends with it.
 
     A ``called`` attempt keeps its caller's context, with any baggage. A worker doesn't pass its own on.
