@@ -227,6 +227,10 @@ async def _(bench: Bench) -> None:
     await bench.do(c.CancelRun(cancelled))
     found = [mark.run_id for mark in await store.questions() if mark.run_id.startswith(bench.prefix)]
     equal(found, [open_still], "the runs with open questions")
+    await bench.do(c.RetryRun(cancelled))  # It voids the first question.
+    again = await _ask(bench, await bench.take(cancelled))
+    found = [mark.key for mark in await store.questions() if mark.run_id == cancelled]
+    equal(found, [again.key], "the open questions after a cancel and a retry")
 
 
 SCHEDULES = Topic("schedules")

@@ -22,7 +22,7 @@ from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredRun
 from effectlog.testing import conformance
 from effectlog.testing.conformance import GUARANTEES, check_store
-from effectlog.testing.conformance.features import CHILDREN
+from effectlog.testing.conformance.features import APPROVALS, CHILDREN
 
 
 @pytest.mark.timeout(180)
@@ -36,6 +36,19 @@ async def test_the_store_gives_every_guarantee(open_store: Callable[..., Awaitab
     report.raise_if_failed()
     assert len(report.passed) == len(GUARANTEES)
     assert await store.find(RunFilter()) == before, "the check changed what it did not make"
+
+
+async def test_the_check_finds_a_query_that_lists_void_questions(postgres_database: str) -> None:
+    async def open_store() -> PostgresStore:
+        store = PostgresStore(postgres_database)
+        await store.open()
+        statement = store._sql["unanswered"].replace(", 'void'", "")
+        store._commits._sql = {**store._sql, "unanswered": statement}
+        return store
+
+    report = await check_store(open_store, only={one.name for one in APPROVALS.guarantees})
+    (failure,) = report.failed
+    assert "after a cancel and a retry" in failure.reason
 
 
 async def test_a_worker_that_checks_a_wait_meanwhile_fails_no_guarantee(postgres_database: str) -> None:
