@@ -20,6 +20,9 @@ from effectlog.store.protocol import (
 )
 from effectlog.store.rows import EffectRow, MarkRow, Place, StoredDoubt, StoredRun, StoredSummary
 
+_OF_SQL_STORES = ("key_in_outage",)
+"""The reads that have no protocol, because their form is no promise to other stores."""
+
 
 class OptionalReads:
     """A store's optional reads, as ``effectlog.store.protocol`` describes them.
@@ -31,6 +34,7 @@ class OptionalReads:
         self.store = store
         offered = [protocol for protocol in OPTIONAL_READS if isinstance(store, protocol)]
         self.native = {name for protocol in offered for name in vars(protocol) if not name.startswith("_")}
+        self.native |= {name for name in _OF_SQL_STORES if hasattr(store, name)}
         for name in self.native:
             setattr(self, name, partial(self._forward, name))
 
@@ -86,6 +90,9 @@ class OptionalReads:
 
     async def keys_like(self, key: str, blanks: str) -> list[str]:
         return []
+
+    async def key_in_outage(self, run_id: str, since: float) -> tuple[bool, bool]:
+        return True, False  # So every run waits for the pause.
 
     async def next_lapse(self) -> float | None:
         return None

@@ -18,6 +18,7 @@ from datetime import UTC, datetime
 from email.message import EmailMessage
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from types import FunctionType
 
 import django
 import pytest
@@ -36,20 +37,26 @@ HOUR = 3600
 ACTIVE = ("pending", "waiting", "running")
 TIMES = {
     "runs": "due_at",
+    "attempts": "started_at ended_at",
     "limits": "full_at paused_until urgent_at again_at new_at down_since stopped_until asked_until",
 }
 
 
 class Api(BaseHTTPRequestHandler):
-    """Postmark. While it is "silent", it accepts every third mail and answers none."""
+    """Postmark. While it is "silent", it accepts every third mail and answers none.
+
+    A "bad" recipient always gets a 500, and the answer for a "slow" one waits for ``release``.
+    """
 
     def do_POST(self):
         api, to = self.server, json.loads(self.rfile.read(int(self.headers["Content-Length"])))["To"]
         with api.lock:
             api.requests.append(to)
-            status = next(api.next_statuses, api.status)
+            status = 500 if to.startswith("bad") else next(api.next_statuses, api.status)
             if status == 200 or (status == "silent" and len(api.requests) % 3 == 0):
                 api.delivered[to] += 1
+        if to.startswith("slow"):
+            api.release.wait(60)
         if status == "silent":
             self.rfile.read()
             return
@@ -67,10 +74,12 @@ def serving():
     with ThreadingHTTPServer(("127.0.0.1", 0), Api) as api:
         api.lock, api.requests, api.delivered = threading.Lock(), [], Counter()
         api.status, api.next_statuses, api.url = 200, iter(()), f"http://127.0.0.1:{api.server_port}/"
+        api.release = threading.Event()
         threading.Thread(target=api.serve_forever, args=(0.01,)).start()
         try:
             yield api
         finally:
+            api.release.set()
             api.shutdown()
 
 
@@ -146,10 +155,11 @@ def counts():
     return Counter(str(run.state) for run in get_log().sync.list_runs(limit=1000, values=False))
 
 
-def backlog(count, name="reader", **options):
+def backlog(count, name="reader", module=mail.__module__, **options):
     addresses = [f"{name}{number}@example.com" for number in range(count)]
+    mail_of_module = FunctionType(mail.__code__, mail.__globals__ | {"__name__": module})
     for address in addresses:
-        mail(address, **options)
+        mail_of_module(address, **options)
     return addresses
 
 
@@ -295,6 +305,94 @@ def test_a_greylisted_probe_ends_the_pause():
         addresses = backlog(12, "busy")
         work_for(10)
     assert sorted(server.recipients[5:]) == sorted(addresses)
+
+
+def pause_by_a_bad_batch(mails=15):
+    """Return with the next probe minutes away."""
+    backlog(mails, "bad", "news")
+    work_for(0)
+    execute("UPDATE {}limits SET down_since = down_since - 600 WHERE down_since IS NOT NULL")
+    work_for(10)
+    assert pauses() == ["effectlog.outbox"]
+
+
+def test_other_modules_send_at_once_beside_a_bad_batch(api):
+    pause_by_a_bad_batch(60)
+    held = counts()["held"]
+    for count, name in enumerate(["first", "second", "third"]):
+        resets = backlog(1 + 4 * count, name, "accounts")
+        work_for(20 if count else 0)  # On a busy machine, a mail may park for a moment behind another.
+        assert [api.delivered[one] for one in resets] == [1] * len(resets)
+    assert (pauses(), counts()["held"]) == (["effectlog.outbox"], held)
+
+
+@pytest.mark.parametrize(("status", "delivered"), [(429, 3), (413, 2), (503, 0)])
+def test_only_a_doubt_makes_other_modules_wait(api, status, delivered):
+    pause_by_a_bad_batch()
+    api.next_statuses = iter([status])
+    backlog(3, "reset", "accounts")
+    work_for(20)
+    assert api.delivered.total() == delivered
+
+
+def test_a_modules_doubt_from_before_the_pause_does_not_count(api):
+    backlog(1, "bad-reset", "accounts")
+    work_for(0)
+    let_pass(HOUR)
+    pause_by_a_bad_batch()
+    resets = backlog(1, "reset", "accounts")
+    work_for(0)
+    assert [*api.delivered] == resets
+
+
+def test_a_request_that_hangs_leaves_room_for_other_modules(api, log):
+    pause_by_a_bad_batch()
+    slow = backlog(4, "slow", "invoices")
+    with log.worker():
+        until(lambda: api.delivered)
+        resets = backlog(1, "reset", "accounts")
+        until(lambda: api.delivered.total() > 1)
+        assert [*api.delivered] == [slow[0], *resets]
+        api.release.set()
+        until(lambda: api.delivered == dict.fromkeys([*slow, *resets], 1))
+
+
+def test_an_operators_pause_of_the_outbox_stops_all_modules(api, log):
+    pause_by_a_bad_batch()
+    log.pause_destination("effectlog.outbox", by="ann")
+    backlog(1, "reset", "accounts")
+    work_for(20)
+    assert not api.delivered
+
+
+@pytest.mark.parametrize(("workers", "refused"), [(1, 0), (2, 60)], ids=["one_worker", "after_refusals"])
+def test_an_outage_holds_one_more_mail_for_each_of_15_modules_despite_restarts(api, workers, refused):
+    api.status, api.next_statuses = 503, iter([429] * refused)
+    addresses = [one for number in range(15) for one in backlog(4, f"of{number}.", f"module{number}")]
+    for _ in range(5):
+        work_for(60, workers)
+        get_log()._runtime.failures.clear()  # All that a process remembers of an outage.
+    held, before_pause, probes = counts()["held"], 9, 11
+    assert held == len(api.requests) - refused <= before_pause + probes + 15
+    api.status = 200
+    work_for(600)
+    assert counts() == {"held": held, "succeeded": 60 - held}
+    clear_by_the_manual(api)
+    work_for(0)
+    assert api.delivered == dict.fromkeys(addresses, 1)
+
+
+@pytest.mark.parametrize("policy", ["hold", "resend"])
+def test_each_of_15_modules_sends_one_request_into_an_outage(api, policy):
+    pause_by_a_bad_batch()
+    api.status, api.requests = 503, []
+    for number in range(15):
+        backlog(4, f"of{number}.", f"module{number}")
+    with override_settings(EFFECTLOG=POSTMARK | {"EMAIL_IN_DOUBT": policy}):
+        for _ in range(2):
+            work_for(20, workers=2)
+            execute("UPDATE {}runs SET due_at = 0 WHERE state = 'waiting'")
+    assert sorted(one.partition(".")[0] for one in api.requests) == sorted(f"of{n}" for n in range(15))
 
 
 if django.VERSION >= (6, 1):

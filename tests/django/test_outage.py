@@ -11,18 +11,28 @@ LONG = [pytest.mark.long, pytest.mark.timeout(900)]
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.gate_runs("unavailable-sqlite", "timeouts-postgres", "under_resend-sqlite")
-@pytest.mark.parametrize("store", ["sqlite", "postgres"])
+@pytest.fixture(params=["sqlite", "postgres"])
+def store(request: pytest.FixtureRequest) -> dict[str, str]:
+    return {"POSTGRES": request.getfixturevalue("postgres_database")} if request.param == "postgres" else {}
+
+
+@pytest.mark.gate_runs("sqlite-unavailable", "postgres-timeouts", "sqlite-under_resend")
 @pytest.mark.parametrize(
     "case",
     ["unavailable", "timeouts", "under_resend", "two_workers", pytest.param("long_backlog", marks=LONG)],
 )
-def test_the_outbox_gets_through_an_hour(
-    tmp_path: Path, request: pytest.FixtureRequest, store: str, case: str
-) -> None:
-    on_postgres = {"POSTGRES": request.getfixturevalue("postgres_database")} if store == "postgres" else {}
-    check(tmp_path, case, OUTAGE, **on_postgres)
+def test_the_outbox_gets_through_an_hour(tmp_path: Path, store: dict[str, str], case: str) -> None:
+    check(tmp_path, case, OUTAGE, **store)
 
 
 def test_only_doubts_pause_and_only_the_outbox(tmp_path: Path) -> None:
-    check(tmp_path, "not an_hour", OUTAGE)
+    check(tmp_path, "not an_hour and not modules", OUTAGE)
+
+
+def test_a_pause_stops_only_the_modules_with_a_doubt(tmp_path: Path, store: dict[str, str]) -> None:
+    check(tmp_path, "modules and not 15_modules", OUTAGE, **store)
+
+
+@pytest.mark.gate_runs("sqlite")
+def test_an_outage_holds_at_most_one_more_mail_for_each_module(tmp_path: Path, store: dict[str, str]) -> None:
+    check(tmp_path, "15_modules", OUTAGE, **store)

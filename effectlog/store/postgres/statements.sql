@@ -1139,6 +1139,24 @@ FROM unnest(
     AS new({schedule_columns})
 WHERE s.task = new.task;
 
+-- name: key_in_outage
+-- A doubt dates from the end of its last request's attempt, because started_at is the first request's time.
+-- With joins, the planner might read every attempt, or every run of the task.
+SELECT EXISTS (
+    SELECT 1 FROM (
+        SELECT run_id, attempt FROM {schema}.effects WHERE state = 'started' ORDER BY run_id DESC OFFSET 0
+    ) AS e
+    WHERE (SELECT a.ended_at FROM {schema}.attempts AS a WHERE a.run_id = e.run_id AND a.number = e.attempt) >= $2::float8
+      AND (SELECT r.task = own.task AND r.concurrency_key IS NOT DISTINCT FROM own.concurrency_key
+           FROM {schema}.runs AS r WHERE r.id = e.run_id)
+), EXISTS (
+    SELECT 1 FROM {schema}.runs AS r JOIN {schema}.attempts AS a ON a.run_id = r.id AND a.number = r.attempt
+    WHERE r.state = 'running' AND r.task = own.task AND r.concurrency_key IS NOT DISTINCT FROM own.concurrency_key
+      AND (a.started_at, r.seq) < (claim.started_at, own.seq)
+)
+FROM {schema}.runs AS own JOIN {schema}.attempts AS claim ON claim.run_id = own.id AND claim.number = own.attempt
+WHERE own.id = $1::text;
+
 -- name: read_limits
 SELECT {limit_columns} FROM {schema}.limits ORDER BY name COLLATE pg_catalog."C";
 

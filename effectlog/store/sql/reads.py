@@ -195,6 +195,14 @@ class SqlReads:
     async def limits(self) -> list[LimitRow]:
         return [limit_from(row) for row in await self._rows("read_limits")]
 
+    async def key_in_outage(self, run_id: str, since: float) -> tuple[bool, bool]:
+        """Return two facts about the runs that share this running run's task and fair key.
+
+        One has an effect that was left in doubt since that wall time. One is running on an earlier claim.
+        """
+        rows = await self._rows("key_in_outage", run_id=run_id, since=since)
+        return any(row[0] for row in rows), any(row[1] for row in rows)
+
     async def workers(self) -> list[WorkerRow]:
         rows = await self._rows("load_workers")
         return [replace(WorkerRow(*row), tasks=self._names_from(row[-1])) for row in rows]

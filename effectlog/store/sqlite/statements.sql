@@ -555,6 +555,24 @@ UPDATE effectlog_schedules SET
     paused = new.column10, aliases = new.column11
 FROM (VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)) AS new WHERE effectlog_schedules.task = new.column1;
 
+-- name: key_in_outage
+-- A doubt dates from the end of its last request's attempt, because started_at is the first request's time.
+SELECT (
+    SELECT 1 FROM effectlog_effects AS e
+    CROSS JOIN effectlog_attempts AS a ON a.run_id = e.run_id AND a.number = e.attempt
+    CROSS JOIN effectlog_runs AS r ON r.id = e.run_id
+    WHERE e.state = 'started' AND a.ended_at >= :since
+      AND r.task = own.task AND r.concurrency_key IS own.concurrency_key
+    ORDER BY e.started_at DESC LIMIT 1
+), EXISTS (
+    SELECT 1 FROM effectlog_runs AS r INDEXED BY effectlog_runs_running
+    JOIN effectlog_attempts AS a ON a.run_id = r.id AND a.number = r.attempt
+    WHERE r.state = 'running' AND r.task = own.task AND r.concurrency_key IS own.concurrency_key
+      AND (a.started_at, r.seq) < (claim.started_at, own.seq)
+)
+FROM effectlog_runs AS own JOIN effectlog_attempts AS claim ON claim.run_id = own.id AND claim.number = own.attempt
+WHERE own.id = :run_id;
+
 -- name: read_limits
 SELECT {limit_columns} FROM effectlog_limits ORDER BY name;
 

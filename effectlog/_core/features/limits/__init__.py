@@ -2,5 +2,5 @@
 
 ``slots`` makes an effect call wait for its slot, ``outages`` notices that a destination is down, and
 ``upkeep`` lists, pauses and maintains the stored rate limits. ``store/rules/rate_limits.py`` counts requests
-and assigns slots.
+and assigns slots. ``own_pause`` decides which mails wait for the pause of Django's outbox.
 """

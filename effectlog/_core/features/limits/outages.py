@@ -87,7 +87,7 @@ def note_response(state: CallState, request: Request, error: BaseException | Non
     _note(state, contract, down=down, probes=state.probes)
     if own is not None:
         doubted = _own_outage(state, contract, error, down=down) if isinstance(error, Exception) else down
-        _note(state, own, down=doubted, probes=state.probes_own)
+        _note(state, own, down=None if state.bypasses_own else doubted, probes=state.probes_own)
     return bool(down and state.probes)
 
 

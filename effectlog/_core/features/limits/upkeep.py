@@ -7,6 +7,7 @@ from effectlog._base.model import LimitRecord
 from effectlog._base.validation import check_name, is_name
 from effectlog._core.decorators.registry import declared_effects
 from effectlog._core.engine.engine import Engine
+from effectlog._core.features.limits.slots import to_wall
 from effectlog.clock import utc
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
@@ -25,28 +26,23 @@ _PARKS_WITHIN = 30.0
 async def list_limits(engine: Engine, *, unused: bool = False) -> list[LimitRecord]:
     store = engine.store
     rows = await engine.read(store.limits())
-    # Rate limits use the same clock as leases: the server's wall clock if several machines share the store.
     now = store.clock.wall()
-    ahead = {
-        row.name: now - (store.clock.monotonic() if row.clock == store.clock.identity else now)
-        for row in rows
-    }
-    return [_record(row, now, ahead[row.name]) for row in rows if unused or not is_unused(row)]
+    return [_record(row, now, to_wall(row, store.clock)) for row in rows if unused or not is_unused(row)]
 
 
-def _record(row: LimitRow, now: float, to_wall: float) -> LimitRecord:
-    """Build a rate limit's record. ``to_wall`` is the offset from the row's clock to the wall clock."""
-    paused_until, last_place = row.paused_until + to_wall, max(row.places) + to_wall
-    down_since = row.down_since if is_down(row, now - to_wall) else None
+def _record(row: LimitRow, now: float, offset: float) -> LimitRecord:
+    """Build a rate limit's record. ``offset`` leads from the row's clock to the wall clock."""
+    paused_until, last_place = row.paused_until + offset, max(row.places) + offset
+    down_since = row.down_since if is_down(row, now - offset) else None
     return LimitRecord(
         name=row.name,
         per_second=1 / row.interval if row.interval else None,
         burst=row.burst,
-        free_at=utc(max(now, free_at(row) + to_wall, last_place)),
+        free_at=utc(max(now, free_at(row) + offset, last_place)),
         paused_until=utc(paused_until) if paused_until > now else None,
         queue_until=utc(last_place) if last_place > now else None,
         paused_by=row.paused_by,
-        down_since=None if down_since is None else utc(down_since + to_wall),
+        down_since=None if down_since is None else utc(down_since + offset),
     )
 
 
