@@ -65,7 +65,9 @@ class Situation(Struct, frozen=True):
     inner: Sequence[StoredRun] = ()
     """The runs whose failure it has passed on and that haven't been retried since, direct cause first."""
     asked: Sequence[str] = ()
-    """The effects that wait for an approval."""
+    """The keys of the effects that wait for an approval."""
+    to_approve: tuple[str, ...] = ()
+    """Their names."""
     held_inner: str = ""
     """A held run that it waits for."""
     stalled: bool = False
@@ -80,7 +82,10 @@ class Situation(Struct, frozen=True):
     handled: str = ""
     """Says what an ``on_dead=`` run has done for it, for an inner run or for its parent."""
     parent: StoredRun | None = None
-    """None for an undo or an ``on_dead=`` run, which is no part of its parent's work."""
+    """Its row, and its marks about this run and about its own undo.
+
+    None for an undo or an ``on_dead=`` run, which is no part of its parent's work.
+    """
 
     @property
     def is_inner(self) -> bool:

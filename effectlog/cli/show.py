@@ -25,11 +25,11 @@ from effectlog._base.model import (
 )
 from effectlog._base.printable import effect_command, moment, one_line, printable, shell_word
 from effectlog._core.features.children.tree import below
-from effectlog._core.next_step import Step
+from effectlog._core.next_step import Step, next_step
 from effectlog._core.runs.doubts import doubt_record
 from effectlog._core.runs.records import jsonable, run_summary
 from effectlog._core.runs.service import RunService
-from effectlog._core.runs.situations import step_of
+from effectlog._core.runs.situations import situation_of
 from effectlog._core.telemetry import trace_id_of
 from effectlog._tools.operator.formats import (
     ago,
@@ -91,7 +91,8 @@ def show(
         wait = await wait_of(service, record, short_id)
         now = await status_of(service, record, short_id)
         undo = await progress_of(service, stored)
-        around = _RunContext(wait, now, trace_id_of(stored), await step_of(service, named), undo)
+        step = next_step(await situation_of(service, stored))
+        around = _RunContext(wait, now, trace_id_of(stored), step, undo)
         open_to_answers = [row for row in stored.effects if row.unsettled or row.value_missing]
         effects = [(record.task, row.name) for row in open_to_answers]
         commands = await suggested(log, effects, cli.pasteable_store(), modules)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from typing import Any, cast
 
@@ -19,8 +19,9 @@ from effectlog.store.protocol import (
     Store,
 )
 from effectlog.store.rows import EffectRow, MarkRow, Place, StoredDoubt, StoredRun, StoredSummary
+from effectlog.store.working_set import MarkId
 
-_OF_SQL_STORES = ("key_in_outage",)
+_OF_SQL_STORES = ("get_with_marks", "get_without_values", "key_in_outage", "with_children")
 """The reads that have no protocol, because their form is no promise to other stores."""
 
 
@@ -68,6 +69,15 @@ class OptionalReads:
 
     async def get_many(self, run_ids: Sequence[str]) -> list[StoredRun]:
         return [run for run_id in run_ids if (run := await self.store.get(run_id)) is not None]
+
+    async def get_without_values(self, run_ids: Sequence[str]) -> list[StoredRun]:
+        return await self.get_many(run_ids)
+
+    async def get_with_marks(self, marks: Collection[MarkId]) -> list[StoredRun]:
+        return await self.get_without_values([*{run_id for run_id, _, _ in marks}])
+
+    async def with_children(self, run_ids: Sequence[str]) -> set[str]:
+        return set(run_ids)
 
     async def outlines(self, run_ids: Sequence[str]) -> list[RunOutline]:
         return [await self._outline(run) for run_id in run_ids if (run := await self.store.get(run_id))]

@@ -8,17 +8,20 @@ from itertools import takewhile
 from msgspec.structs import replace
 
 from effectlog._base.error_info import failed_runs
-from effectlog._base.model import RunState
+from effectlog._base.model import MarkKind, RunState
 from effectlog._core.features.approvals.answers import question_records
-from effectlog._core.features.children.tree import aftermath, below
+from effectlog._core.features.children.tree import aftermath, below, with_children
+from effectlog._core.features.once.marks import fact_key
 from effectlog._core.next_step import Situation, Step, next_step
 from effectlog._core.runs.service import RunService
 from effectlog._core.worker.maintenance import SILENT_AFTER
 from effectlog._core.worker.worker_status import order_of, queues_of
+from effectlog.store.protocol import WorkerRow
 from effectlog.store.rows import StoredRun
-from effectlog.store.rules.undo import handles_failure, is_child
+from effectlog.store.rules.undo import begun_id, handles_failure, is_child
+from effectlog.store.working_set import MarkId, mark_id
 
-_AT_A_TIME = _DESCENDANTS = 50
+_AT_A_TIME, _DESCENDANTS = 100, 50
 
 
 async def steps_of(log: RunService, run_ids: Iterable[str]) -> dict[str, Step]:
@@ -34,50 +37,102 @@ async def step_of(log: RunService, run_id: str) -> Step:
 async def situations(log: RunService, run_ids: Sequence[str]) -> AsyncIterator[Situation]:
     """Yield the situation of each run that is still stored."""
     for at in range(0, len(run_ids), _AT_A_TIME):
-        some = run_ids[at : at + _AT_A_TIME]
-        parents = {one.id for one in await log.engine.read(log.engine.reads.outlines(some)) if one.children}
-        for run in await _stored(log, some):
-            ended = run.row.state.ended
-            yield await (_ended(log, run, run.row.id in parents) if ended else unfinished(log, run))
+        for now in await _situations(log, await _stored(log, run_ids[at : at + _AT_A_TIME])):
+            yield now
 
 
-async def unfinished(log: RunService, run: StoredRun) -> Situation:
-    row, now = run.row, log.engine.store.clock.wall()
-    asked = [one.effect_key for one in question_records(run.marks, now=now) if one.open]
-    found = Situation(run, asked=asked, held_inner=min(await log.held_among(run.awaited), default=""))
-    idle = bool(await log.gone([row])) if row.state is RunState.RUNNING else not row.due_in(now)
-    if not (idle or row.state is RunState.PENDING):
-        return found
-    stalled = row.needs_call or row.task not in await log.engine.read(served_tasks(log))
-    queues = queues_of(map(order_of, await log.engine.read(log.engine.store.workers())))
-    return replace(found, stalled=stalled, queue=queues.get(row.task))
+async def situation_of(log: RunService, run: StoredRun) -> Situation:
+    """Return the situation of a run that the caller has read."""
+    return (await _situations(log, [run]))[0]
 
 
-async def _ended(log: RunService, run: StoredRun, has_children: bool) -> Situation:
-    chain = await _stored(log, failed_runs(run.row.error))
-    inner = list(takewhile(lambda one: one.row.state in (RunState.FAILED, RunState.CANCELLED), chain))
-    parents = await _stored(log, [run.parent_id] if run.parent_id and not handles_failure(run) else [])
+async def _situations(log: RunService, runs: Sequence[StoredRun]) -> list[Situation]:
+    """Read once what the runs share, as the children of one batch do."""
+    ended = await _ended(log, [run for run in runs if run.row.state.ended])
+    found = ended | await _unfinished(log, [run for run in runs if not run.row.state.ended])
+    return [found[run.row.id] for run in runs]
+
+
+async def _unfinished(log: RunService, runs: Sequence[StoredRun]) -> dict[str, Situation]:
+    held = await log.held_among(run_id for run in runs for run_id in run.awaited)
+    gone, now = await log.gone(run.row for run in runs), log.engine.store.clock.wall()
+    found, ready = {}, []
+    for run in runs:
+        row, questions = run.row, [one for one in question_records(run.marks, now=now) if one.open]
+        found[row.id] = Situation(
+            run,
+            asked=[one.effect_key for one in questions],
+            to_approve=tuple(one.effect for one in questions),
+            held_inner=min(held.keys() & run.awaited, default=""),
+        )
+        idle = row.id in gone if row.state is RunState.RUNNING else not row.due_in(now)
+        if idle or row.state is RunState.PENDING:
+            ready.append(row)
+    if ready:
+        workers = await log.engine.read(log.engine.store.workers())
+        served, queues = await log.engine.read(served_tasks(log, workers)), queues_of(map(order_of, workers))
+        for row in ready:
+            stalled = row.needs_call or row.task not in served
+            found[row.id] = replace(found[row.id], stalled=stalled, queue=queues.get(row.task))
+    return found
+
+
+async def _ended(log: RunService, runs: Sequence[StoredRun]) -> dict[str, Situation]:
+    named = {run.row.id: failed_runs(run.row.error) for run in runs}
+    causes = {one.row.id: one for one in await _stored(log, [*set().union(*named.values())])}
+    parents, creators = await _parents(log, runs), await with_children(log, [*named, *causes])
+    may_be_handled = creators | {one.row.id for one in parents.values() if one.row.error}
+    handlers = {run_id: await aftermath(log, run_id) for run_id in may_be_handled}
+    found = {}
+    for run in runs:
+        run_id, parent = run.row.id, parents.get(run.row.id)
+        chain = (causes[one] for one in named[run_id] if one in causes)
+        inner = list(takewhile(lambda one: one.row.state in (RunState.FAILED, RunState.CANCELLED), chain))
+        failed = [run, *inner, *([parent] if parent and parent.row.error else [])]
+        first = next((handler for one in failed for handler in handlers.get(one.row.id, ())), None)
+        handled = f"Run {first.run_id} of {first.task} {first.did}" if first else ""
+        made, undo = await _made_by(log, run_id) if run_id in creators else (False, None)
+        found[run_id] = Situation(run, inner, made_runs=made, undo=undo, handled=handled, parent=parent)
+    return found
+
+
+async def _parents(log: RunService, runs: Sequence[StoredRun]) -> dict[str, StoredRun]:
+    """Return ``Situation.parent`` by the id of each child. A batch's parent has marks for all its children."""
+    wanted: dict[str, list[MarkId]] = {}
+    for run in runs:
+        if (parent := run.parent_id) and not handles_failure(run):
+            called = parent, MarkKind.FACT, fact_key(run.row.task, run.idempotency_key or "")
+            wanted[run.row.id] = [begun_id(parent), called, (parent, MarkKind.RESULT, run.row.id)]
+    if not wanted:
+        return {}
+    stored = await log.engine.read(log.engine.reads.get_with_marks(set().union(*wanted.values())))
+    parents, marks = {one.row.id: one for one in stored}, {mark_id(m): m for one in stored for m in one.marks}
+    return {
+        run.row.id: replace(parents[run.parent_id], marks=[marks[one] for one in own if one in marks])
+        for run in runs
+        if run.parent_id in parents and (own := wanted.get(run.row.id))
+    }
+
+
+async def _made_by(log: RunService, run_id: str) -> tuple[bool, str | None]:
+    """Return ``Situation.made_runs`` and ``Situation.undo``."""
     made, handles, undo = False, False, None
-    for depth, child in await below(log, run.row.id, _DESCENDANTS) if has_children else ():
+    for depth, child in await below(log, run_id, _DESCENDANTS):
         handles = handles_failure(child) if depth == 1 else handles
         made |= not handles and bool(child.completed or child.unsettled or not child.row.state.ended)
-        if is_child(run.row.id, child.idempotency_key) and child.row.state is not RunState.SUCCEEDED:
+        if is_child(run_id, child.idempotency_key) and child.row.state is not RunState.SUCCEEDED:
             undo = child.row.id
-    failed = [*([run] if has_children else []), *inner, *(one for one in parents if one.row.error)]
-    handlers = [handler for one in failed for handler in await aftermath(log, one.row.id)]
-    handled = "".join(f"Run {one.run_id} of {one.task} {one.did}" for one in handlers[:1])
-    return Situation(run, inner, made_runs=made, undo=undo, handled=handled, parent=next(iter(parents), None))
+    return made, undo
 
 
 async def _stored(log: RunService, run_ids: Sequence[str]) -> list[StoredRun]:
-    get = getattr(log.engine.store, "get_without_values", log.engine.reads.get_many)
-    return await log.engine.read(get(run_ids)) if run_ids else []
+    return await log.engine.read(log.engine.reads.get_without_values(run_ids)) if run_ids else []
 
 
-async def served_tasks(log: RunService) -> frozenset[str]:
+async def served_tasks(log: RunService, workers: Sequence[WorkerRow] | None = None) -> frozenset[str]:
     """Return the tasks that live workers have registered. Call this on the engine's loop."""
     store = log.engine.store
-    rows = await store.workers()
+    rows = await store.workers() if workers is None else workers
     dead = await store.liveness.dead(frozenset(row.owner for row in rows))
     oldest = store.clock.wall() - SILENT_AFTER
     return frozenset(

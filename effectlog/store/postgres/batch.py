@@ -152,7 +152,8 @@ class Batch(SqlBatch):
         self.wrote = True
         await self.fetch(statement, *args, **named)
 
-    def arrays(self, rows: Iterable[Columns]) -> Iterable[Any]:
+    @staticmethod
+    def arrays(rows: Iterable[Columns]) -> Iterable[Any]:
         return zip(*rows, strict=True)
 
     async def write_rows(self, statement: str, rows: Sequence[Columns]) -> None:

@@ -1315,6 +1315,12 @@ WHERE kept_until <= $1::float8 AND NOT EXISTS (
 -- Checks the time again, because another purge may have freed a key, and a new run may have taken it.
 DELETE FROM {schema}.idempotency_keys WHERE {wanted_keys} AND kept_until <= $3::float8;
 
+-- name: with_children
+-- The order keeps the planner on the index. If one batch fills the table, it expects a scan to end at once.
+SELECT wanted.id FROM pg_catalog.unnest($1::text[]) AS wanted(id), LATERAL (
+    SELECT 1 FROM {schema}.runs WHERE parent_id = ANY(ARRAY[wanted.id]) ORDER BY parent_id, created_at, seq LIMIT 1
+) AS child;
+
 -- name: outline_runs
 SELECT id, task, state, parent_id, idempotency_key, depth FROM {schema}.runs WHERE id = ANY($1::text[]);
 

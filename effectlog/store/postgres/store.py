@@ -104,6 +104,7 @@ class PostgresStore(SqlReads):
 
     _placeholder = "${}"
     _names_from = tuple
+    _arrays = staticmethod(Batch.arrays)
 
     def __init__(
         self,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from itertools import groupby
 from operator import add, itemgetter
 from typing import Any, TypeVar
@@ -26,7 +26,7 @@ from effectlog.store.rows import (
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.row_mapping import limit_from, schedule_from, task_from
 from effectlog.store.sql.statements import Fetch, count_runs, find_runs
-from effectlog.store.working_set import KeyRow
+from effectlog.store.working_set import KeyRow, MarkId
 
 T = TypeVar("T")
 R = TypeVar("R", "StoredRun", "StoredSummary")
@@ -46,6 +46,8 @@ class SqlReads:
     """The format of a statement's nth parameter."""
     _names_from: Callable[[Any], tuple[str, ...]]
     """Decodes a column that holds a list of names."""
+    _arrays: Callable[[Iterable[Any]], Iterable[Any]]
+    """The ``arrays`` of the dialect's ``SqlBatch``."""
 
     async def _rows(self, statement: str, *args: Any, **named: Any) -> list[Any]:
         """Run a single named statement. ``Fetch`` describes the parameters."""
@@ -72,6 +74,20 @@ class SqlReads:
 
     async def get_without_values(self, run_ids: Sequence[str]) -> list[StoredRun]:
         return await self._snapshot(lambda fetch: load_whole(fetch, run_ids, _BARE))
+
+    async def get_with_marks(self, marks: Collection[MarkId]) -> list[StoredRun]:
+        """Return the runs that these ids name, with no other marks, and no values, attempts or effects."""
+        run_ids = [*{run_id for run_id, _, _ in marks}]
+
+        async def read(fetch: Fetch) -> list[StoredRun]:
+            rows, payloads = await fetch("load_runs", run_ids), await fetch("load_payloads_bare", run_ids)
+            found = await fetch("load_awaited_marks", *self._arrays(map(row_mapping.mark_id_columns, marks)))
+            return row_mapping.whole_runs(run_ids, rows, payloads, (), (), found)
+
+        return await self._snapshot(read)
+
+    async def with_children(self, run_ids: Sequence[str]) -> set[str]:
+        return {row[0] for row in await self._rows("with_children", list(run_ids))}
 
     async def outlines(self, run_ids: Sequence[str]) -> list[RunOutline]:
         async def read(fetch: Fetch) -> list[RunOutline]:

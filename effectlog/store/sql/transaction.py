@@ -278,8 +278,9 @@ class SqlBatch(ABC):
         """Run a statement that changes rows. No later step needs its response."""
         await self.fetch(statement, *args, **named)
 
+    @staticmethod
     @abstractmethod
-    def arrays(self, rows: Iterable[Columns]) -> Iterable[Any]:
+    def arrays(rows: Iterable[Columns]) -> Iterable[Any]:
         """Return the parameters that pass one or more rows to a single statement."""
 
     @abstractmethod

@@ -716,6 +716,9 @@ WHERE kept_until <= :now AND NOT EXISTS (
 -- name: drop_expired_keys
 DELETE FROM effectlog_idempotency_keys WHERE {wanted_keys} AND +kept_until <= ?;
 
+-- name: with_children
+SELECT value FROM json_each(?) AS wanted WHERE EXISTS (SELECT 1 FROM effectlog_runs WHERE parent_id = wanted.value);
+
 -- name: outline_runs
 SELECT id, task, state, parent_id, idempotency_key, depth
 FROM effectlog_runs WHERE id IN (SELECT value FROM json_each(?));

@@ -86,7 +86,8 @@ class Batch(SqlBatch):
     async def fetch(self, statement: str, *args: Any, **named: Any) -> list[Any]:
         return fetch_rows(self._connection, statement, *args, **named)
 
-    def arrays(self, rows: Iterable[Columns]) -> Iterable[Any]:
+    @staticmethod
+    def arrays(rows: Iterable[Columns]) -> Iterable[Any]:
         return (list(rows),)
 
     async def write_rows(self, statement: str, rows: Sequence[Columns]) -> None:

@@ -83,6 +83,7 @@ async def test_every_statement_gets_just_the_parameters_that_it_names(
     assert not await store.waiters(["gone"])  # As erase does.
     assert not await store.outlines(["gone"])
     assert not await store.get_without_values(["gone"])  # As a run's next step does.
+    assert not await store.with_children(["gone"])
     assert not any(await store.key_in_outage("gone", 0.0))  # As the outbox does.
     await store.apply([c.Purge(0.0, (RunState.SUCCEEDED,), 1)])  # The suite purges only its own runs.
     await store.close()

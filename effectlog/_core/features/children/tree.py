@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec import Struct
 
@@ -23,23 +23,34 @@ _PAGE = 500
 async def below(log: RunService, run_id: str, most: float = math.inf) -> list[tuple[int, StoredSummary]]:
     """Return a run's descendants in depth-first order, each with its depth."""
     found: list[tuple[int, StoredSummary]] = []
-    todo = [(1, child) for child in await _children(log, run_id, most)]
-    while todo and len(found) < most:
+    todo: list[tuple[int, StoredSummary]] = []
+    parents, depth = {run_id}, 0
+    while len(found) < most:
+        if run_id in parents:
+            children = await _children(log, run_id, most)
+            parents |= await with_children(log, [child.row.id for child in children])
+            todo += [(depth + 1, child) for child in children]
+        if not todo:
+            break
         depth, run = todo.pop()
         found.append((depth, run))
-        todo += [(depth + 1, child) for child in await _children(log, run.row.id, most)]
+        run_id = run.row.id
     return found
+
+
+async def with_children(log: RunService, run_ids: Sequence[str]) -> set[str]:
+    """Return those of the runs that may have children, so that the others cost no query."""
+    return await log.engine.read(log.engine.reads.with_children(run_ids)) if run_ids else set()
 
 
 async def _children(log: RunService, run_id: str, most: float) -> list[StoredSummary]:
     """Return a run's direct children, newest first."""
     found: list[StoredSummary] = []
-    page = await log.find(RunFilter(limit=_PAGE, parent_id=run_id))
-    while page and len(found) < most:
-        found += page
+    while len(found) < most:
+        before = found[-1].row.id if found else None
+        found += (page := await log.find(RunFilter(limit=_PAGE, parent_id=run_id, before=before)))
         if len(page) < _PAGE:
             break
-        page = await log.find(RunFilter(limit=_PAGE, parent_id=run_id, before=page[-1].row.id))
     return found
 
 
