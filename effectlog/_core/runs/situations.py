@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from effectlog._base.error_info import failed_runs
 from effectlog._base.model import MarkKind, RunState
 from effectlog._core.features.approvals.answers import question_records
-from effectlog._core.features.children.tree import aftermath, below, with_children
+from effectlog._core.features.children.tree import Aftermath, aftermath, below, with_children
 from effectlog._core.features.once.marks import fact_key
 from effectlog._core.next_step import Situation, Step, next_step
 from effectlog._core.runs.service import RunService
@@ -22,6 +22,8 @@ from effectlog.store.rules.undo import begun_id, handles_failure, is_child
 from effectlog.store.working_set import MarkId, mark_id
 
 _AT_A_TIME, _DESCENDANTS = 100, 50
+Handlers = dict[str, list[Aftermath]]
+"""The ``on_dead=`` runs that were read, by the failed run's id. A batch's may have an effect for each child."""
 
 
 async def steps_of(log: RunService, run_ids: Iterable[str]) -> dict[str, Step]:
@@ -34,21 +36,24 @@ async def step_of(log: RunService, run_id: str) -> Step:
     return (await steps_of(log, [run_id])).get(run_id, Step())
 
 
-async def situations(log: RunService, run_ids: Sequence[str]) -> AsyncIterator[Situation]:
-    """Yield the situation of each run that is still stored."""
+async def situations(
+    log: RunService, run_ids: Sequence[str], handlers: Handlers | None = None
+) -> AsyncIterator[Situation]:
+    """Yield the situation of each run that is still stored. The pages of one list can share ``handlers``."""
+    handlers = {} if handlers is None else handlers
     for at in range(0, len(run_ids), _AT_A_TIME):
-        for now in await _situations(log, await _stored(log, run_ids[at : at + _AT_A_TIME])):
+        for now in await _situations(log, await _stored(log, run_ids[at : at + _AT_A_TIME]), handlers):
             yield now
 
 
 async def situation_of(log: RunService, run: StoredRun) -> Situation:
     """Return the situation of a run that the caller has read."""
-    return (await _situations(log, [run]))[0]
+    return (await _situations(log, [run], {}))[0]
 
 
-async def _situations(log: RunService, runs: Sequence[StoredRun]) -> list[Situation]:
+async def _situations(log: RunService, runs: Sequence[StoredRun], handlers: Handlers) -> list[Situation]:
     """Read once what the runs share, as the children of one batch do."""
-    ended = await _ended(log, [run for run in runs if run.row.state.ended])
+    ended = await _ended(log, [run for run in runs if run.row.state.ended], handlers)
     found = ended | await _unfinished(log, [run for run in runs if not run.row.state.ended])
     return [found[run.row.id] for run in runs]
 
@@ -77,12 +82,12 @@ async def _unfinished(log: RunService, runs: Sequence[StoredRun]) -> dict[str, S
     return found
 
 
-async def _ended(log: RunService, runs: Sequence[StoredRun]) -> dict[str, Situation]:
+async def _ended(log: RunService, runs: Sequence[StoredRun], handlers: Handlers) -> dict[str, Situation]:
     named = {run.row.id: failed_runs(run.row.error) for run in runs}
     causes = {one.row.id: one for one in await _stored(log, [*set().union(*named.values())])}
     parents, creators = await _parents(log, runs), await with_children(log, [*named, *causes])
     may_be_handled = creators | {one.row.id for one in parents.values() if one.row.error}
-    handlers = {run_id: await aftermath(log, run_id) for run_id in may_be_handled}
+    handlers |= {one: await aftermath(log, one) for one in may_be_handled if one not in handlers}
     found = {}
     for run in runs:
         run_id, parent = run.row.id, parents.get(run.row.id)
