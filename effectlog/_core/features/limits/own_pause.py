@@ -1,9 +1,9 @@
 """Decides which calls wait for an effect's ``own_pause``, as the mails of Django's outbox do.
 
 The doubts that began the pause may all come from one bad batch. So a run *bypasses* the pause if its fair key
-has had no doubt since then. A key's runs do that one at a time, and their outcomes never end the pause. A
-real outage therefore costs each key one more doubt at most. The stored effects and attempts show all this, so
-it holds across processes and restarts.
+has had no doubt since then. A key's runs do that one at a time, and their outcomes never end the pause. One
+pause therefore costs each key one more doubt at most. The stored effects and attempts show all this, so it
+holds across processes and restarts.
 """
 
 from __future__ import annotations
