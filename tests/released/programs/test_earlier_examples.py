@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.reader import surprises
 from support.released_builds import (
     FIFTH,
     FIRST,
@@ -91,7 +92,10 @@ The fourth build's examples are the fifth's, except for the place of three impor
 
 def programs_of(page: Path) -> dict[str, str]:
     """The programs of a page by their text, each with the name of the page and its line."""
-    return {code: f"{page.name}:{line}" for line, code in snippets(page.read_text(encoding="utf-8"))}
+    return {
+        code: f"{page.parent.name}-{page.name}:{line}"
+        for line, code in snippets(page.read_text(encoding="utf-8"))
+    }
 
 
 def released_programs(commit: str, page: str) -> dict[str, str]:
@@ -144,6 +148,18 @@ def programs_and_tests(commit: str) -> Path:
             typed.write_text(text.replace("from effectlog.tasks import", "from effectlog import"), "utf-8")
 
     return made_once(f"{commit}-programs", fill)
+
+
+@pytest.mark.slow
+@pytest.mark.nightly
+def test_a_reader_of_the_released_stripe_guide_sees_what_it_shows(tmp_path: Path) -> None:
+    """Its program is several files and commands. It gets the stand-ins of its own build."""
+    then = programs_and_tests(SEVENTH)
+    text = (
+        (then / "docs/guides/stripe.md").read_text(encoding="utf-8").replace("/path/to/effectlog", str(then))
+    )
+    assert "```console" in text
+    assert list(surprises(text, tmp_path)) == []
 
 
 def failures(
