@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from support.allowed_warnings import allows
 from support.failing_store import FailingStore, holds
+from support.polling import INTERVAL, eventually
 
 from effectlog import EffectLog, Retry, StoreError, current_attempt, durable_task, effect
 from effectlog.store.commands import Command, StartEffect
@@ -79,8 +80,7 @@ async def test_an_effect_whose_started_record_cannot_be_written_is_not_called(
         run = await log.enqueue(task, "a", "b")
         async with log.worker():
             await asyncio.to_thread(started.wait)
-            while (await run.record()).state == "running":
-                pass
+            await eventually(run.record, lambda record: record.state != "running")
         record = await run.record()
     assert calls == []
     assert record.effects == ()
@@ -134,6 +134,7 @@ async def test_a_run_does_not_end_over_an_outcome_that_was_never_recorded(
                 assert (await run.record()).state in ("pending", "running")
                 if len((await run.record()).attempts) > 1:
                     break
+                await asyncio.sleep(INTERVAL)
             store.fail = lambda _: None
             assert await run.result(timeout=10) == "AB"
         record = await run.record()
@@ -154,8 +155,7 @@ async def test_a_defect_of_the_store_hurts_only_the_command_that_provokes_it(sto
         async with log.worker():
             for n, run in enumerate(good):
                 assert await run.result(timeout=10) == f"X{n}Y{n}"
-            while (await bad.record()).state == "running":
-                pass
+            await eventually(bad.record, lambda record: record.state != "running")
         record = await bad.record()
         assert all([len((await run.record()).attempts) == 1 for run in good])
     assert "bad" not in calls
