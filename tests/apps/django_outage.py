@@ -37,8 +37,8 @@ HOUR = 3600
 ACTIVE = ("pending", "waiting", "running")
 TIMES = {
     "runs": "due_at",
-    "attempts": "started_at ended_at",
     "limits": "full_at paused_until urgent_at again_at new_at down_since stopped_until asked_until",
+    "attempts": "started_at ended_at",  # Last, as a worker locks them.
 }
 
 
@@ -307,7 +307,7 @@ def test_a_greylisted_probe_ends_the_pause():
     assert sorted(server.recipients[5:]) == sorted(addresses)
 
 
-def pause_by_a_bad_batch(mails=15):
+def pause_by_a_bad_batch(mails=20):
     """Return with the next probe minutes away."""
     backlog(mails, "bad", "news")
     work_for(0)
