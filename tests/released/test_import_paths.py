@@ -128,7 +128,7 @@ REDEFINED = {
     FIRST: {"EffectLog", "producing", "resolving", "unwatch", "watch"},
     SECOND: {"Counts", "resolving", "unwatch", "watch"},
 }
-"""Where the third build disagrees, and so holds: in telemetry's hooks, and in ``EffectLog.administration``."""
+"""What had changed by the third build, which holds: telemetry's hooks, and ``EffectLog.administration``."""
 
 
 @pytest.mark.slow

@@ -23,7 +23,7 @@ from effectlog.store.working_set import MarkId, mark_id
 
 _AT_A_TIME, _DESCENDANTS = 100, 50
 Handlers = dict[str, list[Aftermath]]
-"""The ``on_dead=`` runs that were read, by the failed run's id. A batch's may have an effect for each child."""
+"""The ``on_dead=`` runs that were read, by the failed run's id. A batch's may have a long journal."""
 
 
 async def steps_of(log: RunService, run_ids: Iterable[str]) -> dict[str, Step]:
@@ -102,7 +102,7 @@ async def _ended(log: RunService, runs: Sequence[StoredRun], handlers: Handlers)
 
 
 async def _parents(log: RunService, runs: Sequence[StoredRun]) -> dict[str, StoredRun]:
-    """Return ``Situation.parent`` by the id of each child. A batch's parent has marks for all its children."""
+    """Return ``Situation.parent`` by the id of each child. A batch's parent has marks for them all."""
     wanted: dict[str, list[MarkId]] = {}
     for run in runs:
         if (parent := run.parent_id) and not handles_failure(run):

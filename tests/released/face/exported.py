@@ -1,4 +1,4 @@
-"""Every name in a public module's ``__all__``. As a script, it describes those of the build that it imports."""
+"""Every name in a public module's ``__all__``. As a script, it describes the build that it imports."""
 
 from __future__ import annotations
 
