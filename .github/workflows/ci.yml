@@ -73,6 +73,7 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: python3 -m venv .venv && .venv/bin/pip install -q -e . && .venv/bin/effectlog demo
       - run: .venv/bin/pip install -q -c .ci/constraints.txt -e ".[test]" && .venv/bin/pytest
+      - run: .venv/bin/pytest -m core
 
   windows:
     runs-on: windows-latest
@@ -95,3 +96,4 @@ jobs:
       - run: .venv\Scripts\pip install -q -c .ci/constraints.txt -e ".[test]"
       - run: .venv\Scripts\effectlog demo
       - run: .venv\Scripts\pytest
+      - run: .venv\Scripts\pytest -m core

@@ -82,12 +82,23 @@ def outcomes(folder: Path, *arguments: str, lane: str = "", planted: dict[str, s
     return {f"{outcome} {name.rpartition('::')[2]}" for outcome, name, *_ in told}
 
 
-def test_a_bare_run_takes_the_core_and_a_lane_fails_a_skip_that_is_another_lanes(tmp_path: Path) -> None:
+def test_a_bare_run_takes_readmes_part_and_a_lane_fails_a_skip_that_is_another_lanes(tmp_path: Path) -> None:
     assert outcomes(tmp_path, lane="readme") == {
         "PASSED test_passes",
         "FAILED test_skips",
         "FAILED test_skips_for_a_listed_reason",
     }
+
+
+def test_the_gates_suite_runs_the_part_of_the_core_that_a_bare_run_leaves_out(tmp_path: Path) -> None:
+    planted = {
+        "system/crash/test_a.py": "def test_first(): ...",
+        "store/sql/test_b.py": "def test_rest(): ...",
+    }
+    (of_suite,) = re.findall(r'lane suite dev "(.*) and \$in_gate"', (ROOT / ".ci/run").read_text("utf-8"))
+    assert outcomes(tmp_path, planted=planted) == {"PASSED test_first"}
+    assert outcomes(tmp_path, "-m", of_suite, planted={}) == {"PASSED test_rest"}
+    assert outcomes(tmp_path, "-m", "core", planted={}) == {"PASSED test_first", "PASSED test_rest"}
 
 
 def test_a_run_that_names_its_tests_gets_all_but_the_long_ones_and_one_try_of_each(tmp_path: Path) -> None:
@@ -145,7 +156,9 @@ def test_a_script_lists_each_of_its_steps_for_the_hosted_workflow(script: str) -
 
 
 def test_every_place_that_the_lanes_name_exists() -> None:
-    places = " ".join([lanes.CORE, lanes.SAMPLED_ON_POSTGRES, *lanes.NEEDED_IN.values()]).split()
+    places = " ".join(
+        [lanes.CORE, lanes.README, lanes.SAMPLED_ON_POSTGRES, *lanes.NEEDED_IN.values()]
+    ).split()
     assert [place for place in places if not lanes.found_at(place)] == []
 
 

@@ -1,4 +1,4 @@
-"""Marks each test by what it needs, chooses the core for a bare ``pytest``, and refuses skips in CI.
+"""Marks each test by what it needs, chooses README's for a bare ``pytest``, and refuses skips in CI.
 
 A *lane* is one run of pytest by a script in ``.ci``. Paths here are relative to ``tests``.
 """
@@ -30,6 +30,14 @@ CORE = """
     _core/worker/test_timeouts.py
 """
 """The core is what needs nothing in these places. It runs with the extra ``test`` alone."""
+README = """
+    system/crash system/property testing/conformance/test_stores.py
+    _core/effects/test_durable_results.py _core/effects/test_ordering.py _core/effects/test_replay.py
+    _core/effects/test_senders.py _core/effects/doubt
+    _core/features/once/test_one_run_for_all.py _core/features/undo/test_undo.py
+    _core/worker/test_lease_renewal.py _core/worker/test_retries.py _core/worker/test_takeover.py
+"""
+"""The part of the core that a bare ``pytest`` runs. It must end within a minute on two slow cores."""
 
 NEEDED_IN = {
     "postgres": """
@@ -106,16 +114,17 @@ def pytest_configure(config: pytest.Config) -> None:
     """Without ``-m``, a run that names its tests gets all of them that don't take minutes."""
     if not config.option.markexpr:
         named = config.args_source is pytest.Config.ArgsSource.ARGS or config.option.keyword
-        config.option.markexpr = "not long" if named else "core"
+        config.option.markexpr = "not long" if named else "readme"
     if os.environ.get(LANE) and config.option.durations is None:
         config.option.durations = 10  # Set here, because CI runs README's commands word for word.
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    if config.option.markexpr != "core" or not collection_path.is_relative_to(TESTS):
+    places = {"core": CORE, "readme": README}.get(config.option.markexpr)
+    if places is None or not collection_path.is_relative_to(TESTS):
         return None
-    leads_there = any(place.is_relative_to(collection_path) for place in found_at(CORE))
-    wanted = (leads_there or lies_in(collection_path, CORE)) and not needs_at(collection_path)
+    leads_there = any(place.is_relative_to(collection_path) for place in found_at(places))
+    wanted = (leads_there or lies_in(collection_path, places)) and not needs_at(collection_path)
     return None if wanted else True
 
 
@@ -163,9 +172,10 @@ def pytest_collectreport(report: pytest.CollectReport) -> None:
 
 @pytest.hookimpl(tryfirst=True)  # Before pytest chooses by the markers.
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    places = {path: (needs_at(path), lies_in(path, CORE)) for path in {item.path for item in items}}
+    paths = {item.path for item in items}
+    places = {path: (needs_at(path), lies_in(path, CORE), lies_in(path, README)) for path in paths}
     for item in items:
-        needs, in_core = places[item.path]
+        needs, in_core, in_readme = places[item.path]
         fixtures = getattr(item, "fixturenames", ())
         needs = needs | {need for fixture, need in NEEDED_BY_FIXTURE.items() if fixture in fixtures}
         if ON_POSTGRES.search(item.name):
@@ -174,6 +184,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(need)
         if in_core and NEEDS.isdisjoint(marker.name for marker in item.iter_markers()):
             item.add_marker("core")
+            if in_readme:
+                item.add_marker("readme")
         elif item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(SLOW_TIME_LIMIT))
 
@@ -205,8 +217,8 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    if config.option.markexpr == "core":
+    if config.option.markexpr == "readme":
         terminalreporter.write_line(
-            "That was the core, on SQLite. .ci/run adds PostgreSQL, frameworks, a browser, earlier builds, the\n"
-            "command line, slow tests and other Pythons: see docs/contributing/contributing.md."
+            "Those were the main promises, on SQLite. `pytest -m core` tests more, and .ci/run adds PostgreSQL,\n"
+            "frameworks, earlier builds and the command line: see docs/contributing/contributing.md."
         )
