@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 from support.own_log import log
 
-from effectlog import ConfigurationError, Retry, RunFailed, RunState, durable_task
+from effectlog import ConfigurationError, Retry, RunFailed, RunState, current_log, durable_task
+from effectlog._core.runs.situations import steps_of
 from effectlog.store.optional_reads import OptionalReads
 from effectlog.store.protocol import RunFilter, Store
 
@@ -42,6 +45,24 @@ async def test_fallbacks_return_what_the_stores_own_reads_do(log):
     own = await engine.read(read(engine.reads))
     assert all(own)
     assert await engine.read(read(OptionalReads(Minimal(engine.store)))) == own
+
+
+@durable_task(name="optional_reads.goes_on")
+async def goes_on() -> str:
+    child = await current_log().enqueue(fails.with_options(idempotency_key="child"))
+    with suppress(RunFailed):
+        await child.result()
+    await current_log().enqueue(fails.with_options(idempotency_key="fallback"))
+    return child.id
+
+
+async def test_fallbacks_give_a_failed_child_the_same_next_step(log, monkeypatch):
+    async with log.worker():
+        child = await log.run(goes_on)
+    own, engine = await steps_of(log.run_service, [child]), log.run_service.engine
+    assert "has gone on without it" in own[child].words
+    monkeypatch.setattr(engine, "reads", OptionalReads(Minimal(engine.store)))
+    assert await steps_of(log.run_service, [child]) == own
 
 
 async def test_half_a_capability_is_not_used(log):
