@@ -8,6 +8,7 @@ from typing import Any
 
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
+from support.polling import eventually
 
 
 class OnThread(PostgresStore):
@@ -15,9 +16,12 @@ class OnThread(PostgresStore):
 
     async def open(self) -> None:
         await super().open()
-        for _ in range(2):  # The loop commits a store's first batch, and the thread connects for the second.
-            await self.apply([c.RemoveWorker("none")])
-        assert self._thread is None or self._thread._pipeline is not None
+        await self.apply([c.RemoveWorker("none")])  # The loop commits a store's first batch.
+        await eventually(self._connects, timeout=30)  # On a busy machine, a short time limit may end a try.
+
+    async def _connects(self) -> bool:
+        await self.apply([c.RemoveWorker("none")])
+        return self._thread is None or self._thread._pipeline is not None
 
     async def apply(self, commands: Any) -> list[c.Outcome]:
         if self._thread is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import uuid
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any
@@ -216,7 +217,7 @@ async def test_an_approval_of_another_card_leads_to_a_new_question_and_no_fallba
 
 
 async def test_a_worker_undoes_only_the_try_that_has_paid(log, providers) -> None:
-    @effect(key="refund")
+    @effect(key="refund", name=uuid.uuid4().hex)  # That of the other store's case may still be alive.
     async def refund(result: str) -> None:
         providers.request(f"refund {result}")
 
