@@ -92,7 +92,10 @@ def api():
 
 
 @pytest.fixture(autouse=True)
-def log():
+def log(monkeypatch):
+    # The short wait before a resend goes by the boot clock, which ``let_pass`` can't move. The run would park
+    # again and again, and use up the test's hours.
+    monkeypatch.setattr("effectlog._core.effects.settle_doubt._ago", lambda *_: 60.0)
     yield get_log().sync
     get_log()._runtime.failures.clear()
     execute(*(f"DELETE FROM {{}}{table}" for table in ("effects", "attempts", "marks", "runs", "limits")))
