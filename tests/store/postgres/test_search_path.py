@@ -194,6 +194,8 @@ async def _caught(url: str) -> list[str]:
                 "pg_backend_pid() AND backend_type = 'client backend' AND application_name LIKE 'effectlog%'"
             ):
                 await asyncio.sleep(0.01)
+        if owner.get_server_version().major < 15:
+            await asyncio.sleep(0.6)  # Its statistics may be half a second old, and nothing renews them.
         return [row[0] for row in await owner.fetch("SELECT funcname FROM pg_stat_user_functions ORDER BY 1")]
 
 
