@@ -70,6 +70,11 @@ def means_all(error: BaseException) -> bool:  # noqa: ARG001 - signature of ``co
     return True
 
 
+def means_one(error: BaseException) -> bool:  # noqa: ARG001 - signature of ``concerns_all``
+    """Return ``False``: a pause that an error requests applies only to the failed call."""
+    return False
+
+
 def names_nothing(error: BaseException) -> Any:  # noqa: ARG001 - signature of ``existing``
     """Return ``None``: by default, an error does not identify the object that already exists."""
     return None
@@ -323,6 +328,17 @@ class Destination:
             if known.get(name) == "forever":
                 known[name] = FOREVER
         return cls(known.pop("name", ""), **known)
+
+
+class Idempotent(Destination):
+    """A contract that needs no key. Only running code must know that, so it is stored like any other."""
+
+    __slots__ = ()
+
+    def replace(self, **changes: Any) -> Destination:
+        if "name" in changes and self.concerns_all is means_one:
+            changes.setdefault("concerns_all", means_all)  # With its own name, it stands for one provider.
+        return super().replace(**changes)
 
 
 _CHOICES: Final = {

@@ -77,6 +77,30 @@ class Retry:
         return given
 
     @staticmethod
+    @answers("Retry.patient(...)")
+    def patient(
+        *,
+        max_attempts: int = 300,
+        max_crashes: int = 5,
+        delay: Duration = 1.0,
+        backoff: float = 2.0,
+        max_delay: Duration = 300.0,
+        jitter: float = 0.1,
+        give_up_on: type[BaseException] | Sequence[type[BaseException]] = (),
+    ) -> "Retry":
+        """Return the policy of a task's ``retry="patient"``, with these fields changed.
+
+        By default, it retries a run for a day, at pauses of up to five minutes. An effect is resent freely if
+        ``not_applied=``, its contract or its look-up rules out a copy. Otherwise ``"resend"`` gets four
+        unanswered requests: the second in the next attempt, the third two minutes after the first, and the
+        fourth an hour after it. Then the run is held. Until a copy is due, the effect raises its earlier
+        error. The task's own errors are retried too, so list the deliberate ones in ``give_up_on``.
+
+        Raises ConfigurationError if a value is invalid.
+        """
+        return Patient(max_attempts, max_crashes, delay, backoff, max_delay, jitter, give_up_on)
+
+    @staticmethod
     def checked(given: Any, what: str, otherwise: str = "") -> "Retry | None":
         """Return ``given`` if it is a ``Retry`` or None. Otherwise raise ConfigurationError."""
         if given is None or isinstance(given, Retry):
@@ -118,3 +142,12 @@ class Retry:
 
 # ``dataclass`` generates ``__init__``, so the decorator has to be applied afterwards.
 Retry.__init__ = answers("Retry(...)")(Retry.__init__)  # type: ignore[method-assign]
+
+
+class Patient(Retry):
+    """A ``Retry`` that limits copies. A field for that would change the stored form of every ``Retry``."""
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return f"Retry.patient({Retry.__repr__(self).partition('(')[2]}"

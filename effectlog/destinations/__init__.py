@@ -1,6 +1,6 @@
 """Built-in contracts that describe how well-known services handle repeated requests.
 
-Each contract is a frozen ``Destination`` with its source and the date it was checked. ``ALL`` lists them,
+A provider's contract is a frozen ``Destination`` with its source and the date it was checked. ``ALL`` lists them,
 ``by_name("stripe/v1")`` finds one, and ``STRIPE.replace(account="live/eu")`` returns a modified copy.
 """
 
@@ -12,6 +12,7 @@ from effectlog.destinations.catalogue import (
     BRAINTREE,
     CHECKOUT_COM,
     GOCARDLESS,
+    IDEMPOTENT,
     MAILGUN,
     MOLLIE,
     PAYPAL_ORDERS,
@@ -44,6 +45,7 @@ __all__ = [
     "CHECKOUT_COM",
     "FOREVER",
     "GOCARDLESS",
+    "IDEMPOTENT",
     "MAILGUN",
     "MOLLIE",
     "PAYPAL_ORDERS",

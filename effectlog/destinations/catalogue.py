@@ -13,7 +13,7 @@ from collections.abc import Callable
 from datetime import date, timedelta
 from typing import Any, Final
 
-from effectlog._base.contract import Destination, Verdict
+from effectlog._base.contract import FOREVER, Destination, Idempotent, Verdict, means_one
 from effectlog.destinations.responses import by_code, read_answer
 from effectlog.errors import ConfigurationError
 
@@ -373,9 +373,22 @@ copies (RFC 7352), and the recipient can recognise them as duplicates.
 ALL: Final[tuple[Destination, ...]] = tuple(
     value for value in list(globals().values()) if isinstance(value, Destination)
 )
-"""Every built-in contract."""
+"""The built-in contract of every provider."""
 
-_BY_NAME: Final = {contract.name: contract for contract in ALL}
+IDEMPOTENT: Final[Destination] = Idempotent(
+    "idempotent",
+    retention=FOREVER,
+    failure_rule="forgotten",
+    on_repeat="returns_current",
+    concerns_all=means_one,  # Unrelated providers share this name, so one's Retry-After must not pause all.
+)
+"""For an effect that does no more when it is repeated, such as a PUT or a read. It needs no key.
+
+effectlog can't check that claim, and resends the effect at any time. For a provider's rate limit or pause, give
+the contract a name of its own: ``IDEMPOTENT.replace(name="crm", rate=Rate(10, per=1))``.
+"""
+
+_BY_NAME: Final = {contract.name: contract for contract in (*ALL, IDEMPOTENT)}
 
 
 def by_name(name: str) -> Destination:

@@ -13,7 +13,7 @@ from effectlog import Destination, Retry, durable_task
 from effectlog._base.contract import Verdict
 from effectlog._base.error_info import type_name
 from effectlog._base.internals.of_clients import is_a, raised_in
-from effectlog._base.model import OUTBOX, Policy
+from effectlog._base.model import OUTBOX
 from effectlog._base.validation import seconds
 from effectlog._core.context import hooks
 from effectlog.clients.failures import REFUSED_SMTP
@@ -28,15 +28,14 @@ class NothingSent(Exception):
 
 
 _KEY = "mail:outbox"
-_MOST_COPIES = 3
 _BEFORE_LAST_COPY = 3600
-"""In seconds. An API's outage would otherwise use up all copies at once."""
+"""In seconds. An API's outage would otherwise use up all copies at once. An SMTP outage leaves no doubt."""
 _PAUSE_AFTER = 5
 _SMTP_TIMEOUT = 60
 _tls_contexts: dict[str | None, Any] = {}
 """For each mailer. A new context loads the system's certificates, which costs more than sending a mail."""
 # With ``final=``, an operator's retry would only replay the refusal, even after a quota was raised.
-_FOR_A_DAY = Retry(max_attempts=300, give_up_on=(REFUSED_SMTP, _anymail.INVALID, NothingSent))
+_FOR_A_DAY = Retry.patient(give_up_on=(REFUSED_SMTP, _anymail.INVALID, NothingSent))
 
 hooks.argument_bytes[OUTBOX] = 32 * 2**20  # In base64, as in a mail. Few servers take more.
 hooks.retention[OUTBOX] = seconds(setting("EMAIL_RETENTION", timedelta(7)), "EFFECTLOG(EMAIL_RETENTION")
@@ -85,24 +84,13 @@ class _StoredMail(mail.Mail):
             once = import_module("botocore.config").Config(retries={"total_max_attempts": 1})
             own = vars(self.backend)
             own["_config"] = (own.get("_config") or once).merge(once)
-        if isinstance(self.backend, smtp.EmailBackend) and self.backend.timeout is None:
+        is_smtp = isinstance(self.backend, smtp.EmailBackend)
+        if is_smtp and self.backend.timeout is None:
             self.backend.timeout = _SMTP_TIMEOUT  # A few silent connections would stop all mail.
-        if self._unanswered() >= _MOST_COPIES:
-            self.options["policy"] = Policy.HOLD  # Under "resend", every retry could deliver a copy.
-
-    def _unanswered(self) -> int:
-        record = self.attempt.journal.get(_KEY)
-        return record.open_requests if record else 0
+        self.options["copies_after"] = (0, 0 if is_smtp else _BEFORE_LAST_COPY)
 
     def _send_with_key(self) -> int:
-        before = self._unanswered()
-        try:
-            return self._call_effect(_KEY, "")
-        except Exception as error:
-            is_smtp = isinstance(self.backend, smtp.EmailBackend)  # Its outages leave no doubt.
-            if before < self._unanswered() == _MOST_COPIES - 1 and not is_smtp:
-                vars(error)["retry_after"] = _BEFORE_LAST_COPY
-            raise
+        return self._call_effect(_KEY, "")
 
     def _connect(self) -> None:
         # A client certificate may be renewed at any time, and new authorities may cure a failure.

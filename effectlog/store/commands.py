@@ -168,6 +168,8 @@ class EndAttempt(Struct, frozen=True):
     """Whether the body calls effects concurrently, so a retry may progress while one needs a decision."""
     error_fields: bytes | None = None
     """The encoded attributes of ``error``. They are kept only if the run ends ``failed``."""
+    repeats: bool = False
+    """Whether an earlier attempt has the traceback of ``error``. Only the run's row then keeps this one."""
 
 
 class Mark(Struct, frozen=True):

@@ -37,6 +37,7 @@ HOUR = 3600
 ACTIVE = ("pending", "waiting", "running")
 TIMES = {
     "runs": "due_at",
+    "effects": "first_wall",
     "limits": "full_at paused_until urgent_at again_at new_at down_since stopped_until asked_until",
     "attempts": "started_at ended_at",  # Last, as a worker locks them.
 }

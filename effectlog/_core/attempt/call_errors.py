@@ -34,6 +34,8 @@ class CallErrors(Struct):
     """The ``Refusals`` of ``determinism/fail_over.py``, once an effect has raised an error."""
     kept_failures: list[tuple[str, str, str]] = []
     """The call, task and id of each inner run that isn't restarted, because its error is recorded."""
+    restarts: dict[str, bool] = {}
+    """Whether a patient task's next attempt is to restart a failed inner run of ``retry="caller"``, by id."""
     lasting: dict[str, bool] = {}
     """Whether an effect's latest error refuses its message for good, by effect key."""
     unkeyed: dict[str, Any] = {}

@@ -7,6 +7,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
+from effectlog._base.contract import Idempotent
 from effectlog._base.model import Policy
 from effectlog._base.retry import Retry
 from effectlog._base.user_warnings import is_first_in_process, warn, warn_caller
@@ -64,7 +65,8 @@ def check_nested(inner: EffectSpec, request: Request) -> None:
             problem = f"effect {inner.name} has no key and no record inside {outer.name}"
             warn("nested-effect", f"{problem}; {outer.advice_for_nested}", run_id=attempt.run_id)
         return
-    if outer.policy is not Policy.RESEND or (inner.policy is Policy.RESEND and contract is None):
+    may_repeat = inner.policy is Policy.RESEND and (contract is None or isinstance(contract, Idempotent))
+    if outer.policy is not Policy.RESEND or may_repeat:
         return
     shares_keys = contract and outer.destination and contract.shares_keys_with(outer.destination)
     if not shares_keys and attempt.runtime.is_first("nested-effect", inner.name, outer.name):

@@ -37,7 +37,8 @@ def before_replay(state: CallState) -> None:
 def before_request(state: CallState, *, resent: bool) -> None:
     task, spec = state.attempt.task, state.spec
     is_new = spec.destination is not None and is_first_in_process("retry-past-horizon", task.name, spec.name)
-    if is_new and (problem := past_horizon(spec, task.retry, f"task {task.name}")):
+    # A patient task is meant to go on until the horizon holds it.
+    if is_new and not task.is_patient and (problem := past_horizon(spec, task.retry, f"task {task.name}")):
         warn("retry-past-horizon", problem, task=task.name, effect=spec.name)
     if resent:
         no_key.check_resend(state)

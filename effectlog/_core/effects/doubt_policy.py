@@ -1,12 +1,14 @@
 """Decides, without I/O, whether to resend, wait for, look up or hold an effect in doubt.
 
 The contract overrides the declared policy. Nothing is resent past the send horizon, or before an earlier
-owner's request has had time to settle. A "not found" look-up is ignored while a request may still arrive.
+owner's request has had time to settle. A "not found" look-up is ignored while a request may still arrive. In a
+patient task, the resends that may be copies are few, and are spread out.
 """
 
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from functools import lru_cache
 from typing import TypeAlias
 
@@ -37,6 +39,10 @@ class DecideLater(Struct, frozen=True):
     seconds: float
 
 
+class Withhold(Struct, frozen=True):
+    """Send nothing in this call, because the next copy isn't due yet."""
+
+
 class LookUp(Struct, frozen=True):
     """Query the destination for the operation."""
 
@@ -47,7 +53,7 @@ class Hold(Struct, frozen=True):
     reason: str
 
 
-Decision: TypeAlias = Resend | DecideLater | LookUp | Hold
+Decision: TypeAlias = Resend | DecideLater | Withhold | LookUp | Hold
 
 
 def age(first: RequestClock, clock: Clock) -> float:
@@ -77,10 +83,18 @@ def horizon_left(effect: EffectRow, destination: Destination | None, clock: Cloc
     return horizon.total_seconds() - age(effect.first_request, clock)
 
 
-def decide(effect: EffectRow, spec: EffectSpec, clock: Clock, *, settle_left: float) -> Decision:  # noqa: PLR0911
+def decide(  # noqa: PLR0911
+    effect: EffectRow,
+    spec: EffectSpec,
+    clock: Clock,
+    *,
+    settle_left: float,
+    copies_after: Sequence[float] | None = None,
+) -> Decision:
     """Choose the action for an effect in doubt, following its policy as far as the contract allows.
 
     ``settle_left`` is the seconds until an earlier owner's request must be visible at the destination.
+    ``copies_after`` has the seconds from the first request to each allowed copy, or is None for no limit.
     """
     if effect.policy is Policy.HOLD and effect.error is not None and effect.error.type == UNFIT_ANSWER:
         return Hold(effect.error.message)
@@ -97,9 +111,20 @@ def decide(effect: EffectRow, spec: EffectSpec, clock: Clock, *, settle_left: fl
         return Hold(_why_held(contract))  # The effect needs a look-up, which the code no longer has.
     if past_horizon(effect, contract, clock):
         return Hold("the destination may have forgotten the key of the first request")
+    may_copy = not spec.transactional and (contract is None or not contract.deduplicates)
+    if may_copy and copies_after is not None and (limit := _limit_copies(effect, copies_after, clock)):
+        return limit
     if settle_left > 0 and contract is not None:
         return DecideLater(min(settle_left, horizon_left(effect, contract, clock)))
     return Resend()
+
+
+def _limit_copies(effect: EffectRow, copies_after: Sequence[float], clock: Clock) -> Hold | Withhold | None:
+    """Return None if the next copy is due. The count is stored, so no crash or clock can add a copy."""
+    unanswered, first = effect.open_requests, effect.first_request
+    if unanswered > len(copies_after):
+        return Hold(f"{unanswered} requests got no answer, and each may have been applied")
+    return Withhold() if first is not None and age(first, clock) < copies_after[unanswered - 1] else None
 
 
 def _why_held(contract: Destination | None) -> str:
@@ -150,15 +175,17 @@ def stored_contract(effect: EffectRow) -> Destination | None:
         ) from error
 
 
-def look_up_again(look_ups: int, retry_after: float | None = None, *, since: float = 0.0) -> float:
+def look_up_again(
+    look_ups: int, retry_after: float | None = None, *, since: float = 0.0, longest: float = _LONGEST_PAUSE
+) -> float:
     """Return the seconds before the next look-up, after this many ``look_ups`` in this attempt.
 
     ``since`` is the seconds since the first look-up in any attempt. Unless ``retry_after`` is given, the
-    delay is at least half of ``since``, capped at 15 minutes.
+    delay is at least half of ``since``, capped at 15 minutes or at ``longest``.
     """
     if retry_after is not None:
         return max(_SHORTEST_WAIT, retry_after)
-    return max(_grown(_FIRST_WAIT, look_ups), min(since / 2, _LONGEST_PAUSE))
+    return max(_grown(_FIRST_WAIT, look_ups), min(since / 2, longest, _LONGEST_PAUSE))
 
 
 def in_flight_again(responses: int, first: float) -> float:

@@ -6,6 +6,8 @@ run ends ``succeeded`` or ``failed`` while one of its effects needs a decision.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from effectlog._base.model import AttemptOutcome, ErrorInfo, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow, RunRow
@@ -150,7 +152,8 @@ def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:  #
     state, outcome, due_at, waiting = rest(working_set, run, command, outcome, state, asked_until)
     if run.cancel_requested and state is not RunState.SUCCEEDED:
         state, due_at = RunState.CANCELLED, None
-    _close_attempt(working_set, run, outcome, command.error)
+    error = replace(command.error, traceback="") if command.error and command.repeats else command.error
+    _close_attempt(working_set, run, outcome, error)
     # An error that only a doubt kept from beginning the undo still counts, or each decision would buy a try.
     _count(run, command.outcome if undoes and state is RunState.HELD else outcome)
     if outcome is AttemptOutcome.WAITED and command.got_on:

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from effectlog._base.error_info import describe
 from effectlog._base.model import EffectState, Policy
-from effectlog._base.retry import Retry
+from effectlog._base.retry import Patient, Retry
 from effectlog._base.stored_phrases import NOT_UNDONE
 from effectlog._core.attempt import around
 from effectlog._core.attempt.attempt import Attempt
@@ -112,7 +112,8 @@ def _undo_task(
     anything = Annotation(_undo_all, lambda _: Any)
     # A task may give up at its first error, but its undo shouldn't.
     attempts = max(retry.max_attempts, Retry().max_attempts)
-    patient = Retry(attempts, retry.max_crashes, retry.delay, retry.backoff, retry.max_delay, retry.jitter)
+    kind = Patient if isinstance(retry, Patient) else Retry
+    own = kind(attempts, retry.max_crashes, retry.delay, retry.backoff, retry.max_delay, retry.jitter)
     signature = inspect.signature(_undo_all)
     return TaskSpec(
         name,
@@ -121,7 +122,7 @@ def _undo_task(
         signature,
         anything,
         anything,
-        patient,
+        own,
         tuple(aliases),
         concurrency=concurrency,
         priority=priority,
