@@ -6,7 +6,6 @@ import asyncio
 import inspect
 import logging
 import math
-import sys
 from collections.abc import Callable, Mapping
 from functools import partial
 from http.client import responses
@@ -23,7 +22,7 @@ from effectlog import errors
 from effectlog._base.caused_by import CausedBy
 from effectlog._base.error_info import as_run_failed
 from effectlog._base.printable import one_line
-from effectlog._base.user_warnings import without_keys
+from effectlog._base.user_warnings import without_keys, write_to_stderr
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.runs.request_deadline import RunUnderWay, request_runs
 from effectlog._core.runs.run import is_caused_by
@@ -216,7 +215,7 @@ def _report(text: str) -> None:
     """Log the line. Without configured logging, print it, because the server no longer sees the error."""
     logger.warning("effectlog: %s", text)
     if all(isinstance(one, logging.NullHandler) for one in (*logger.handlers, *logging.root.handlers)):
-        sys.stderr.write(f"effectlog: {one_line(without_keys(text))}\n")
+        write_to_stderr(f"effectlog: {one_line(without_keys(text))}\n")
 
 
 def _problem(status: int, code: str, detail: str, retry_after: float = 0, **more: object) -> JSONResponse:

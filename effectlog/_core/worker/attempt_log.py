@@ -1,7 +1,8 @@
 """Logs the end of an attempt that did not succeed.
 
 The line names keys and errors, never values or arguments. For error trackers, the exception is attached on
-the first try, for a dead letter, and whenever the error type is new for the run.
+the first try, for a dead letter, and whenever the error type is new for the run. A patient run logs each
+traceback once. A worker has no caller to raise to, so it prints a failed or held run if logging isn't set up.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 from effectlog._base.error_info import describe, failed_runs, leaves, with_causes
 from effectlog._base.internals.callers import without_our_frames
 from effectlog._base.model import WORKER_LOST, AttemptOutcome, ErrorInfo, Policy, RunState
+from effectlog._base.user_warnings import ALOUD
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.effects.after_error import without_advice
 from effectlog._core.features.once.marks import joined_keys
@@ -50,10 +52,13 @@ def report_end(
             *(why_it_is_held(now), _named(attempt), held),
             next_step(now).line(store_flag(attempt.store_name)),
             exc_info=raised if command.outcome is AttemptOutcome.ERROR else None,
-            extra=attempt.extra,
+            extra=attempt.extra | {ALOUD: attempt.host.is_worker},
         )
     elif moved.state is RunState.FAILED:
         has_caller = attempt.task.by_caller and not attempt.host.is_worker  # A worker's run may have none.
+        has_caller |= (
+            command.repeats
+        )  # A patient caller restarts it all day, and the first line has said why.
         quit_ = attempt.quit_in(error)
         logger.log(
             logging.WARNING if has_caller and not quit_ else logging.ERROR,
@@ -62,7 +67,7 @@ def report_end(
             *(_named(attempt), _after_tries(attempt, command)),
             after_failure(_situation(attempt, command, moved.state), command.on_dead, attempt.store_name),
             exc_info=None if has_caller or quit_ else raised,
-            extra=_about_error(attempt, command),
+            extra=_about_error(attempt, command) | {ALOUD: attempt.host.is_worker and not command.repeats},
         )
     elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.HELD:
         line = "effectlog: run %s was answered while the run was being held, so it resumes at once"
@@ -136,7 +141,9 @@ def _after_tries(attempt: Attempt, command: c.EndAttempt) -> str:
 
 
 def _is_new_error(attempt: Attempt, command: c.EndAttempt) -> bool:
-    """Whether this is the first try, or the error type is new for this run."""
+    """Whether this is the first try, or the error is new for this run."""
+    if attempt.task.is_patient:  # In a day, a deploy may bring another bug with the same type.
+        return not command.repeats
     before = {earlier.error.type for earlier in attempt.run.attempts if earlier.error is not None}
     return attempt.run.row.errors == 0 or command.error is None or command.error.type not in before
 

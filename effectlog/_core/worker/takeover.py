@@ -51,7 +51,7 @@ class Abandoned(Struct, frozen=True):
     whole: StoredRun | None = None
     """The complete run, loaded only if it may have reached its crash limit."""
 
-    def report(self, moved: c.RunMoved, store: str) -> None:
+    def report(self, moved: c.RunMoved, store: str, *, by_worker: bool) -> None:
         """Log the takeover. If several processes found the run, only the one that took it over logs."""
         level, became = _BECAME.get(moved.state, (logging.INFO, ""))
         run, whole = self.run, self.whole
@@ -77,12 +77,15 @@ class Abandoned(Struct, frozen=True):
                 idempotency_key=key,
                 correlation_id=None if whole is None else whole.correlation_id,
                 trace_id=None if whole is None else telemetry.trace_id_of(whole),
-            ),
+            )
+            | {user_warnings.ALOUD: by_worker and moved.state in _BECAME},
         )
         telemetry.taken_over(self.run, self.reason, self.command, moved)
 
 
-async def end_abandoned(engine: Engine, gone: Sequence[Abandoned]) -> frozenset[str]:
+async def end_abandoned(
+    engine: Engine, gone: Sequence[Abandoned], *, by_worker: bool = False
+) -> frozenset[str]:
     """End abandoned attempts, except those that another process has already ended.
 
     Returns the ids of runs whose row is locked by another transaction.
@@ -96,7 +99,7 @@ async def end_abandoned(engine: Engine, gone: Sequence[Abandoned]) -> frozenset[
     pairs = list(zip(gone, outcomes, strict=True))
     for one, outcome in pairs:
         if isinstance(outcome, c.RunMoved):
-            one.report(outcome, engine.store.name)
+            one.report(outcome, engine.store.name, by_worker=by_worker)
             if telemetry.traces():
                 await _trace(engine, one)
     return frozenset(one.run.id for one, outcome in pairs if is_busy(outcome))
@@ -165,7 +168,7 @@ class Takeovers:
     async def _end(self, gone: Sequence[Abandoned]) -> bool:
         runs = {one.run.id for one in gone}
         try:
-            locked = await end_abandoned(self._engine, gone)
+            locked = await end_abandoned(self._engine, gone, by_worker=True)
             self._log_locked(one for one in gone if one.run.id in locked - self._locked)
             self._locked = (self._locked - runs) | locked
             return len(locked) < len(gone)
