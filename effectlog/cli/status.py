@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -79,6 +80,7 @@ def doctor(cli: Invocation, since: str, modules: tuple[str, ...], retired: tuple
         found.problems.extend(cli.read_as_it_is(lambda store: missing_keys(store, cli.codec)))
     if not cli.as_json:  # Add --store to the suggested commands so that they can be pasted.
         found.problems[:] = map(cli.pasteable, found.problems)
+        found = replace(found, remarks=tuple(map(cli.pasteable, found.remarks)))
     echo(dumps(found) if cli.as_json else _report(found))
     _fail_for(cli, found.problems)
 
@@ -119,7 +121,7 @@ def _report(found: Health) -> str:
     count = len(found.problems)
     verdict = f"{counted(count, 'problem') if count else 'nothing'} need{'' if count > 1 else 's'} a person"
     counts = " · ".join(f"{state} {found.states.get(state, 0):,}" for state in RunState)
-    parts = [verdict, *map(_problem, found.problems), f"{'runs':<14}{counts}"]
+    parts = [verdict, *map(_problem, found.problems), *map(one_line, found.remarks), f"{'runs':<14}{counts}"]
     if found.pending:
         parts.append(table(_PENDING, [_pending(row) for row in found.pending]))
     parts.append(table(_WORKERS, [_worker(row) for row in found.workers]) if found.workers else "no workers")

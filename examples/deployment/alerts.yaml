@@ -52,6 +52,14 @@ groups:
             If 'effectlog doctor' reports that the new release can't read the old release's records, deploy a
             release that reads both formats. Otherwise check 'effectlog limits' for a pause that a destination
             has requested.
+      - alert: RunsKeepFailing
+        # A run isn't counted during its attempts, so the window keeps the alert from flapping.
+        expr: max by (task) (max_over_time(effectlog_runs_failing{task!="effectlog.outbox"}[5m])) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "Runs of {{ $labels.task }} that have been failing for 15 minutes: {{ $value }}"
+          description: >-
+            Retries go on, so only the cause needs a fix. 'effectlog doctor' names the run whose error shows it.
       - alert: DeadLetters
         expr: >-
           max by (task) (effectlog_runs_failed)

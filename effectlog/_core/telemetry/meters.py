@@ -53,6 +53,12 @@ def _dead_letters(store: OpenStore, fresh: float) -> Values:
         yield from _by_task(found.dead_letters)
 
 
+def _failing(store: OpenStore, fresh: float) -> Values:
+    """Yield the number of runs per task that have been failing for 15 minutes, and are still retried."""
+    if (found := store.failing(fresh)) is not None:
+        yield from _by_task({task: one.runs for task, one in found.items()})
+
+
 def _by_task(found: dict[str, float] | dict[str, int]) -> Values:
     """Yield a value per task. Declared tasks default to 0, so that their first increase is visible."""
     yield from ((value, {"task": task}) for task, value in (dict.fromkeys(registered(), 0) | found).items())
@@ -134,6 +140,7 @@ GAUGES = {
     "effectlog.runs": ("{run}", "Runs that have not ended, by state", _runs_by_state),
     "effectlog.runs.waiting": ("{run}", "Parked runs, by kind of wait", _waiting_by_kind),
     "effectlog.runs.failed": ("{run}", "Dead letters in the store", _dead_letters),
+    "effectlog.runs.failing": ("{run}", "Retried runs that have been failing for 15 minutes", _failing),
     "effectlog.due.oldest_age": ("s", "How long a task's oldest due run has waited", _oldest_due),
     "effectlog.doubts.undecided": (
         "{effect}",

@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from effectlog.errors import EffectLogError
-from effectlog.store.optional_reads import OptionalReads
+from effectlog.store.optional_reads import Failing, OptionalReads
 from effectlog.store.protocol import Backlog, Store
 from effectlog.store.rows import MarkRow
 from effectlog.store.rules.approvals import is_open
@@ -70,6 +70,7 @@ class OpenStore:
         self._parked = SharedRead(lambda: call(reads.parked()))
         self._questions = SharedRead(lambda: call(_questions(reads)))
         self._pauses = SharedRead(lambda: call(_pauses(store)))
+        self._failing = SharedRead(lambda: call(reads.count_failing()))
 
     def backlog(self, fresh: float) -> Backlog | None:
         """Return counts and ages, cached for at least ``fresh`` seconds, or None if the read fails."""
@@ -86,9 +87,12 @@ class OpenStore:
         """Return why each destination is paused: ``manual``, ``automatic``, or "" if it is not."""
         return self._result_of(self._pauses, fresh)
 
+    def failing(self, fresh: float) -> dict[str, Failing] | None:
+        return self._result_of(self._failing, fresh)
+
     def _result_of(self, wanted: SharedRead[T], fresh: float) -> T | None:
         # Start all reads together, so that a hanging store costs only one timeout.
-        for read in (self._backlog, self._parked, self._questions, self._pauses):
+        for read in (self._backlog, self._parked, self._questions, self._pauses, self._failing):
             read.latest(_kept_for(read, fresh))
         left = wanted.began_at + PATIENCE - time.monotonic()
         with suppress(EffectLogError, TimeoutError, CancelledError):

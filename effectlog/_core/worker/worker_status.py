@@ -1,4 +1,4 @@
-"""What workers report about priorities, queues and keys, because runs don't store those options."""
+"""What workers report about priorities, queues, keys and patience, because runs don't store those options."""
 
 from __future__ import annotations
 
@@ -8,11 +8,13 @@ from dataclasses import dataclass, field
 
 from msgspec import DecodeError, json
 
+from effectlog._base.model import OUTBOX
 from effectlog._base.printable import shell_word
 from effectlog._core.decorators.registry import DEFAULT_QUEUE, in_queues, registered
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.features.undo.task import with_undo_tasks
 from effectlog.store.protocol import WorkerRow, reported_tasks
+from effectlog.store.rules.undo import PREFIX
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +25,8 @@ class Order:
     queue: dict[str, str] = field(default_factory=dict)
     priority: dict[str, int] = field(default_factory=dict)
     per_key: dict[str, int | None] = field(default_factory=dict)
+    patient: tuple[str, ...] = ()
+    """The user's patient tasks. Django's outbox is left out, because its outages don't fail ``doctor``."""
 
 
 def report(declared: Mapping[str, TaskSpec], queues: tuple[str, ...] | None) -> tuple[str, ...]:
@@ -33,6 +37,7 @@ def report(declared: Mapping[str, TaskSpec], queues: tuple[str, ...] | None) -> 
         {name: task.queue or DEFAULT_QUEUE for name, task in tasks if task.queue or queues},
         {name: task.priority for name, task in tasks if task.priority},
         {name: task.per_key for name, task in tasks if task.concurrency_key and task.per_key != 1},
+        tuple(name for name, task in tasks if task.is_patient and name.removeprefix(PREFIX) != OUTBOX),
     )
     served = reported_tasks({name: task.concurrency for name, task in in_queues(declared, queues).items()})
     # In the form of a limit that no task can have, so that builds of 0.1 don't take it for a task.

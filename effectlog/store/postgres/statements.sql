@@ -1358,6 +1358,29 @@ SELECT task, pg_catalog.count(*) FROM {schema}.runs WHERE state = 'waiting' GROU
 SELECT task, pg_catalog.count(*) FROM {schema}.runs
 WHERE state = 'failed' AND finished_at >= $1::float8 GROUP BY task ORDER BY task;
 
+-- name: count_failing
+-- Examines each task's oldest runs with an error. ``old`` is a run's last attempt that had ended by the given
+-- time. The run was failing then if it counts more errors than have come since, or if its look-up fails as
+-- ``old`` did. Time that it has spent held doesn't count.
+WITH RECURSIVE names AS (
+    SELECT pg_catalog.min(task) AS task FROM {schema}.runs
+    UNION ALL
+    SELECT (SELECT pg_catalog.min(r.task) FROM {schema}.runs AS r WHERE r.task > names.task)
+    FROM names WHERE names.task IS NOT NULL
+)
+SELECT names.task, pg_catalog.count(*), pg_catalog.min(r.id)
+FROM names, (VALUES ('pending'), ('waiting')) AS wanted(state), LATERAL (
+    SELECT id, state, errors FROM {schema}.runs
+    WHERE task = names.task AND state = wanted.state AND created_at <= $1::float8 AND error_type IS NOT NULL
+    ORDER BY created_at LIMIT $2::bigint
+) AS r WHERE (
+    SELECT old.outcome <> 'held' AND (r.state = 'waiting' AND old.error_type IS NOT NULL OR r.errors > (
+        SELECT pg_catalog.count(*) FROM {schema}.attempts
+        WHERE run_id = r.id AND number > old.number AND outcome IN ('error', 'timed_out')))
+    FROM {schema}.attempts AS old WHERE old.run_id = r.id AND old.ended_at <= $1::float8
+    ORDER BY old.number DESC LIMIT 1
+) GROUP BY names.task ORDER BY names.task;
+
 -- name: oldest_doubt
 SELECT pg_catalog.min(e.started_at) FROM {schema}.effects AS e JOIN {schema}.runs AS r ON r.id = e.run_id
 WHERE e.state = 'started' AND r.state <> 'running';

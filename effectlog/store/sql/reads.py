@@ -10,7 +10,9 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from effectlog._base.model import NEEDS_CALL, MarkKind, RunState
+from effectlog.clock import Clock
 from effectlog.store.commands import Subscription
+from effectlog.store.optional_reads import FAILING_AFTER, MOST_FAILING, Failing
 from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, RunOutline, WorkerRow
 from effectlog.store.rows import (
     FIRST_PLACE,
@@ -48,6 +50,10 @@ class SqlReads:
     """Decodes a column that holds a list of names."""
     _arrays: Callable[[Iterable[Any]], Iterable[Any]]
     """The ``arrays`` of the dialect's ``SqlBatch``."""
+
+    @property
+    def clock(self) -> Clock:
+        raise NotImplementedError
 
     async def _rows(self, statement: str, *args: Any, **named: Any) -> list[Any]:
         """Run a single named statement. ``Fetch`` describes the parameters."""
@@ -228,6 +234,14 @@ class SqlReads:
 
     async def dead_letters(self, since: float) -> dict[str, int]:
         return _by_task(await self._rows("count_dead_letters", since), add)
+
+    async def count_failing(self) -> dict[str, Failing]:
+        """Count, by task, the runs that await a retry or a look-up, and have been failing for a while."""
+        rows = await self._rows("count_failing", since=self.clock.wall() - FAILING_AFTER, most=MOST_FAILING)
+        counts = _by_task([row[:2] for row in rows], add)
+        return {
+            task_from(task): Failing(min(counts[task_from(task)], MOST_FAILING), one) for task, _, one in rows
+        }
 
     async def backlog(self) -> Backlog:
         states = dict(await self._rows("count_open_states"))

@@ -763,6 +763,28 @@ SELECT task, count(*) FROM effectlog_runs WHERE state = 'waiting' GROUP BY task 
 -- name: count_dead_letters
 SELECT task, count(*) FROM effectlog_runs WHERE state = 'failed' AND finished_at >= ? GROUP BY task ORDER BY task;
 
+-- name: count_failing
+-- Examines each task's oldest runs with an error. ``old`` is a run's last attempt that had ended by the given
+-- time. The run was failing then if it counts more errors than have come since, or if its look-up fails as
+-- ``old`` did. Time that it has spent held doesn't count.
+WITH RECURSIVE names(task) AS (
+    SELECT min(task) FROM effectlog_runs
+    UNION ALL
+    SELECT (SELECT min(task) FROM effectlog_runs WHERE task > names.task) FROM names WHERE names.task IS NOT NULL
+)
+SELECT r.task, count(*), min(r.id)
+FROM names CROSS JOIN (VALUES ('pending'), ('waiting')) AS wanted CROSS JOIN effectlog_runs AS r
+WHERE r.seq IN (
+    SELECT seq FROM effectlog_runs INDEXED BY effectlog_runs_by_task_and_state
+    WHERE task = names.task AND state = wanted.column1 AND created_at <= :since AND error_type IS NOT NULL
+    ORDER BY created_at LIMIT :most
+) AND (
+    SELECT old.outcome <> 'held' AND (r.state = 'waiting' AND old.error_type IS NOT NULL OR r.errors > (
+        SELECT count(*) FROM effectlog_attempts
+        WHERE run_id = r.id AND number > old.number AND outcome IN ('error', 'timed_out')))
+    FROM effectlog_attempts AS old WHERE old.run_id = r.id AND old.ended_at <= :since ORDER BY old.number DESC LIMIT 1
+) GROUP BY r.task ORDER BY r.task;
+
 -- name: oldest_doubt
 SELECT min(e.started_at) FROM effectlog_effects AS e JOIN effectlog_runs AS r ON r.id = e.run_id
 WHERE e.state = 'started' AND r.state <> 'running';
