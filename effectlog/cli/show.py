@@ -38,6 +38,7 @@ from effectlog._tools.operator.formats import (
     shortened,
     size,
     span,
+    stretches,
     totals,
     why_replayed,
 )
@@ -267,6 +268,8 @@ def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
         return [*older[-_NEWEST:], *rows[-_NEWEST:]]
 
     attempts = _grouped(record.attempts)
+    is_long = not whole and len(attempts) > 2 * _NEWEST  # The newest rows alone would all say the same.
+    latest = stretches(record.attempts)[-_NEWEST:] if is_long else attempts
     effects = recent(record.effects, lambda one: one.state is EffectState.STARTED or bool(one.followed_by))
     closed = [question for question in record.questions if not question.open]
     answers = (question.answer or "void" for question in closed)
@@ -281,7 +284,7 @@ def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
         for q in recent(closed)
     )
     for noun, columns, rows, shown, states in (
-        ("attempt", _ATTEMPTS, attempts, map(_attempt, recent(attempts)), map(_outcome, record.attempts)),
+        ("attempt", _ATTEMPTS, attempts, map(_attempt, latest), map(_outcome, record.attempts)),
         ("effect", _EFFECTS, record.effects, map(_effect, effects), map(effect_state, record.effects)),
         ("mark", _MARKS, record.marks, map(_mark, recent(record.marks)), (m.kind for m in record.marks)),
         ("approval", _APPROVALS, closed, approvals, answers),
