@@ -1,7 +1,7 @@
 """Built-in contracts that describe how well-known services handle repeated requests.
 
-A provider's contract is a frozen ``Destination`` with its source and the date it was checked. ``ALL`` lists them,
-``by_name("stripe/v1")`` finds one, and ``STRIPE.replace(account="live/eu")`` returns a modified copy.
+A provider's contract is a frozen ``Destination`` with its source and the date it was checked. ``ALL`` lists
+them, ``by_name("stripe/v1")`` finds one, and ``STRIPE.replace(account="live/eu")`` returns a modified copy.
 """
 
 from effectlog._base.contract import FOREVER, Destination, Verdict

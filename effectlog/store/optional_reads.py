@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 from functools import partial
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
-from effectlog._base.model import EffectState, ErrorInfo, RunState
+from effectlog._base.model import EffectState, ErrorInfo, Failing, RunState
 from effectlog._base.validation import MOST
 from effectlog.errors import ConfigurationError
 from effectlog.store.protocol import (
@@ -23,17 +23,6 @@ from effectlog.store.working_set import MarkId
 
 _OF_SQL_STORES = ("count_failing", "get_with_marks", "get_without_values", "key_in_outage", "with_children")
 """The reads that have no protocol, because their form is no promise to other stores."""
-FAILING_AFTER = 900.0
-"""Seconds after its first error from which a run that is still retried counts as failing."""
-MOST_FAILING = 1000
-"""The failing runs of one task are counted up to here, so that a long backlog keeps the read cheap."""
-
-
-class Failing(NamedTuple):
-    """How many runs of a task keep failing, and the id of the oldest."""
-
-    runs: int
-    oldest: str
 
 
 class OptionalReads:

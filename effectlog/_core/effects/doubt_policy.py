@@ -1,8 +1,8 @@
 """Decides, without I/O, whether to resend, wait for, look up or hold an effect in doubt.
 
 The contract overrides the declared policy. Nothing is resent past the send horizon, or before an earlier
-owner's request has had time to settle. A "not found" look-up is ignored while a request may still arrive. In a
-patient task, the resends that may be copies are few, and are spread out.
+owner's request has had time to settle. A "not found" look-up is ignored while a request may still arrive.
+In a patient task, the resends that may be copies are few, and are spread out.
 """
 
 from __future__ import annotations
@@ -40,7 +40,9 @@ class DecideLater(Struct, frozen=True):
 
 
 class Withhold(Struct, frozen=True):
-    """Send nothing in this call, because the next copy isn't due yet."""
+    """Send nothing in this call, because the next copy is due only in this many seconds."""
+
+    seconds: float
 
 
 class LookUp(Struct, frozen=True):
@@ -111,12 +113,21 @@ def decide(  # noqa: PLR0911
         return Hold(_why_held(contract))  # The effect needs a look-up, which the code no longer has.
     if past_horizon(effect, contract, clock):
         return Hold("the destination may have forgotten the key of the first request")
-    may_copy = not spec.transactional and (contract is None or not contract.deduplicates)
-    if may_copy and copies_after is not None and (limit := _limit_copies(effect, copies_after, clock)):
+    if (
+        copies_after is not None
+        and may_copy(effect, spec)
+        and (limit := _limit_copies(effect, copies_after, clock))
+    ):
         return limit
     if settle_left > 0 and contract is not None:
         return DecideLater(min(settle_left, horizon_left(effect, contract, clock)))
     return Resend()
+
+
+def may_copy(effect: EffectRow, spec: EffectSpec) -> bool:
+    """Whether a resend may apply the effect once more."""
+    contract = contract_of(effect, spec)
+    return not spec.transactional and (contract is None or not contract.deduplicates)
 
 
 def _limit_copies(effect: EffectRow, copies_after: Sequence[float], clock: Clock) -> Hold | Withhold | None:
@@ -124,7 +135,11 @@ def _limit_copies(effect: EffectRow, copies_after: Sequence[float], clock: Clock
     unanswered, first = effect.open_requests, effect.first_request
     if unanswered > len(copies_after):
         return Hold(f"{unanswered} requests got no answer, and each may have been applied")
-    return Withhold() if first is not None and age(first, clock) < copies_after[unanswered - 1] else None
+    if first is None:
+        return None
+    set_back = first.boot_id == clock.identity and clock.wall() < first.wall
+    left = copies_after[unanswered - 1] - (clock.boot() - first.boot if set_back else age(first, clock))
+    return Withhold(left) if left > 0 else None
 
 
 def _why_held(contract: Destination | None) -> str:

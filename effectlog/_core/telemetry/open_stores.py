@@ -12,8 +12,9 @@ from typing import Any, Generic, TypeAlias, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from effectlog._base.model import Failing
 from effectlog.errors import EffectLogError
-from effectlog.store.optional_reads import Failing, OptionalReads
+from effectlog.store.optional_reads import OptionalReads
 from effectlog.store.protocol import Backlog, Store
 from effectlog.store.rows import MarkRow
 from effectlog.store.rules.approvals import is_open

@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from effectlog._base.error_info import describe, failed_runs, leaves, with_causes
+from effectlog._base.error_info import describe, failed_runs, is_final, leaves, with_causes
 from effectlog._base.internals.callers import without_our_frames
 from effectlog._base.model import WORKER_LOST, AttemptOutcome, ErrorInfo, Policy, RunState
 from effectlog._base.user_warnings import ALOUD
@@ -55,10 +55,9 @@ def report_end(
             extra=attempt.extra | {ALOUD: attempt.host.is_worker},
         )
     elif moved.state is RunState.FAILED:
-        has_caller = attempt.task.by_caller and not attempt.host.is_worker  # A worker's run may have none.
-        has_caller |= (
-            command.repeats
-        )  # A patient caller restarts it all day, and the first line has said why.
+        # A worker's run may have no caller. A patient one restarts it, and logs the error itself.
+        is_restarted = attempt.task.is_patient and attempt.host.is_guest() and not is_final(command.error)
+        has_caller = attempt.task.by_caller and (is_restarted or not attempt.host.is_worker)
         quit_ = attempt.quit_in(error)
         logger.log(
             logging.WARNING if has_caller and not quit_ else logging.ERROR,
@@ -67,7 +66,7 @@ def report_end(
             *(_named(attempt), _after_tries(attempt, command)),
             after_failure(_situation(attempt, command, moved.state), command.on_dead, attempt.store_name),
             exc_info=None if has_caller or quit_ else raised,
-            extra=_about_error(attempt, command) | {ALOUD: attempt.host.is_worker and not command.repeats},
+            extra=_about_error(attempt, command) | {ALOUD: attempt.host.is_worker and not has_caller},
         )
     elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.HELD:
         line = "effectlog: run %s was answered while the run was being held, so it resumes at once"

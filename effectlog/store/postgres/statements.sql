@@ -1360,8 +1360,8 @@ WHERE state = 'failed' AND finished_at >= $1::float8 GROUP BY task ORDER BY task
 
 -- name: count_failing
 -- Examines each task's oldest runs with an error. ``old`` is a run's last attempt that had ended by the given
--- time. The run was failing then if it counts more errors than have come since, or if its look-up fails as
--- ``old`` did. Time that it has spent held doesn't count.
+-- time. The run was failing then if it counts more errors than have come since. A failed look-up or a
+-- Retry-After counts as no error, so there ``old`` decides. Time that the run has spent held doesn't count.
 WITH RECURSIVE names AS (
     SELECT pg_catalog.min(task) AS task FROM {schema}.runs
     UNION ALL
@@ -1374,7 +1374,8 @@ FROM names, (VALUES ('pending'), ('waiting')) AS wanted(state), LATERAL (
     WHERE task = names.task AND state = wanted.state AND created_at <= $1::float8 AND error_type IS NOT NULL
     ORDER BY created_at LIMIT $2::bigint
 ) AS r WHERE (
-    SELECT old.outcome <> 'held' AND (r.state = 'waiting' AND old.error_type IS NOT NULL OR r.errors > (
+    SELECT old.outcome <> 'held' AND (old.error_type IS NOT NULL AND (r.state = 'waiting' OR old.outcome = 'released')
+        OR r.errors > (
         SELECT pg_catalog.count(*) FROM {schema}.attempts
         WHERE run_id = r.id AND number > old.number AND outcome IN ('error', 'timed_out')))
     FROM {schema}.attempts AS old WHERE old.run_id = r.id AND old.ended_at <= $1::float8

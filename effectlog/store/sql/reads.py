@@ -9,10 +9,9 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from effectlog._base.model import NEEDS_CALL, MarkKind, RunState
+from effectlog._base.model import FAILING_AFTER, MOST_FAILING, NEEDS_CALL, Failing, MarkKind, RunState
 from effectlog.clock import Clock
 from effectlog.store.commands import Subscription
-from effectlog.store.optional_reads import FAILING_AFTER, MOST_FAILING, Failing
 from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, RunOutline, WorkerRow
 from effectlog.store.rows import (
     FIRST_PLACE,

@@ -765,8 +765,8 @@ SELECT task, count(*) FROM effectlog_runs WHERE state = 'failed' AND finished_at
 
 -- name: count_failing
 -- Examines each task's oldest runs with an error. ``old`` is a run's last attempt that had ended by the given
--- time. The run was failing then if it counts more errors than have come since, or if its look-up fails as
--- ``old`` did. Time that it has spent held doesn't count.
+-- time. The run was failing then if it counts more errors than have come since. A failed look-up or a
+-- Retry-After counts as no error, so there ``old`` decides. Time that the run has spent held doesn't count.
 WITH RECURSIVE names(task) AS (
     SELECT min(task) FROM effectlog_runs
     UNION ALL
@@ -779,7 +779,8 @@ WHERE r.seq IN (
     WHERE task = names.task AND state = wanted.column1 AND created_at <= :since AND error_type IS NOT NULL
     ORDER BY created_at LIMIT :most
 ) AND (
-    SELECT old.outcome <> 'held' AND (r.state = 'waiting' AND old.error_type IS NOT NULL OR r.errors > (
+    SELECT old.outcome <> 'held' AND (old.error_type IS NOT NULL AND (r.state = 'waiting' OR old.outcome = 'released')
+        OR r.errors > (
         SELECT count(*) FROM effectlog_attempts
         WHERE run_id = r.id AND number > old.number AND outcome IN ('error', 'timed_out')))
     FROM effectlog_attempts AS old WHERE old.run_id = r.id AND old.ended_at <= :since ORDER BY old.number DESC LIMIT 1

@@ -56,11 +56,16 @@ def earlier_error(
     A request that a crash or a cancellation has cut off had no error, so it gets a TimeoutError.
     """
     attempt, key = state.attempt, state.call.key
-    mark = _mark(state, f"{_UNSENT}/{attempt.journal[key].requests}") or _mark(state, _LOST)
+    mark = kept_error(state)
     if latest is None or not latest.type or latest.type.endswith(".CancelledError"):
         problem = f"effect {key!r} of run {attempt.run_id} got no answer, and may have been applied"
         latest = ErrorInfo("TimeoutError", problem)
     return as_raised(fields or (mark.value if mark else None), attempt.runtime.codec, latest)
+
+
+def kept_error(state: CallState) -> MarkRow | None:
+    """Return the mark with the error that the task has got for the effect's doubt, if it has got any."""
+    return _mark(state, f"{_UNSENT}/{state.attempt.journal[state.call.key].requests}") or _mark(state, _LOST)
 
 
 def encoded(state: CallState, error: BaseException) -> bytes | None:
@@ -76,6 +81,10 @@ def _mark(state: CallState, name: str) -> MarkRow | None:
 def _keep(state: CallState, name: str, error: Exception) -> None:
     attempt = state.attempt
     if _mark(state, name) is None and not attempt.lost:
-        mark = attempt.run_id, MarkKind.DOUBT, f"{name}/{state.call.key}", encoded(state, error)
+        # Past the limit on copies, only safe resends go on. Each would store the same refusal again, all day.
+        unanswered = attempt.journal[state.call.key].open_requests
+        repeats = name != _LOST and attempt.task.is_patient and unanswered > len(state.spec.copies_after) + 1
+        value = None if repeats else encoded(state, error)
+        mark = attempt.run_id, MarkKind.DOUBT, f"{name}/{state.call.key}", value
         attempt.marks.learn(MarkRow(*mark, 0.0))
         post_mark(attempt, c.Mark(*mark, fence=attempt.fence))
