@@ -4,6 +4,7 @@ import os
 import signal
 import time
 from importlib import import_module
+from tempfile import TemporaryDirectory
 from unittest import mock
 
 from django.conf import settings
@@ -12,9 +13,11 @@ from django.utils import timezone
 from shop.models import Order
 from shop.tasks import task
 
-from effectlog import CodecUnavailable, EffectLogWarning, JsonCodec, current_attempt, durable_task
+from effectlog import CodecUnavailable, EffectLogWarning, JsonCodec, current_attempt, durable_task, effect
 from effectlog.django import get_log
 from effectlog.django.testing import run_tasks, temporary_log
+from effectlog.store.sqlite import SqliteStore
+from effectlog.testing import MovableClock
 
 signals = import_module(task.__module__.replace("base", "signals"))
 
@@ -28,6 +31,17 @@ def fail():
 def crash_once():
     if current_attempt().number == 1:
         os.kill(os.getpid(), signal.SIGKILL)
+
+
+@effect(key="bank", in_doubt="resend", not_applied=ConnectionRefusedError)
+def bank(error):
+    if error == "timeout" or current_attempt().number < 12:
+        raise TimeoutError if error == "timeout" else ConnectionRefusedError
+
+
+@task
+def call_bank(error):
+    bank(error)
 
 
 @task(takes_context=True)
@@ -72,6 +86,23 @@ class Backend(TestCase):
         assert [(one.backend, one.attempts) for one in results] == [("careful", 1), ("default", 3)]
         careful, plain = get_log().sync.list_runs()
         assert (careful.task, careful.args) == (plain.task, plain.args)
+
+    def test_a_patient_backend_outlasts_an_outage_and_limits_copies(self):
+        clock, folder = MovableClock(), self.enterContext(TemporaryDirectory())
+        log = self.enterContext(temporary_log(SqliteStore(f"{folder}/runs.db", clock=clock))).sync
+        with self.captureOnCommitCallbacks(execute=True):
+            for backend in ("for a day", "for an hour"):
+                for error in ("refused", "timeout"):
+                    call_bank.using(backend=backend).enqueue(error)
+        with log.worker(concurrency=1):
+            while unfinished := [run for run in log.list_runs() if not run.state.settled]:
+                if all(
+                    run.state == "pending" and run.due_at.timestamp() > clock.wall() for run in unfinished
+                ):
+                    clock.advance(400)
+                time.sleep(0.002)
+        ends = [(run.state, run.effects[0].requests) for run in log.list_runs()]
+        assert sorted(ends) == [("held", 4)] * 2 + [("succeeded", 12)] * 2
 
     def test_a_child_does_not_inherit_the_alias(self):
         assert self.finished(alias.using(backend="careful").enqueue())[0].return_value == "careful"

@@ -19,6 +19,8 @@ for alias, options in {
     "default": {"retry": Retry(delay=0, max_crashes=1)},
     "careful": {"retry": Retry(max_attempts=1)},
     "patient": {},
+    "for a day": {"retry": "patient"},
+    "for an hour": {"retry": Retry.patient(max_attempts=20)},
     "serial": {"concurrency": 1},
 }.items():
     TASKS[alias] = {**TASKS["default"], "OPTIONS": options}
@@ -61,7 +63,7 @@ def finish(shop: Project) -> list[Any]:
 
 @pytest.mark.slow
 def test_aliases_receivers_and_rounds(shop: Project) -> None:
-    assert "Ran 8 tests" in shop.run("manage.py", "test", "shop.backend_checks", "--shuffle")
+    assert "Ran 9 tests" in shop.run("manage.py", "test", "shop.backend_checks", "--shuffle")
 
 
 @pytest.mark.slow

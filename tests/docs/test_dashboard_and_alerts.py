@@ -130,6 +130,7 @@ DOWN, PAUSED = (
     f'effectlog_destinations_paused{{{BY},destination="bank",reason="{reason}"}}'
     for reason in ("automatic", "manual")
 )
+FAILING = f'effectlog_runs_failing{{{BY},task="mail"}}'
 QUIET = {
     DOWN: "0x200",
     PAUSED: "0x200",
@@ -139,6 +140,7 @@ QUIET = {
     f'effectlog_attempts_total{{{BY},task="mail",outcome="released"}}': "0x200",
     f'effectlog_due_oldest_age_seconds{{{BY},task="mail"}}': "0x200",
     f'effectlog_runs_failed{{{BY},task="mail"}}': "2x200",  # Of last week.
+    FAILING: "0x200",
     f"effectlog_doubts_undecided{{{BY}}}": "0x200",
     f"effectlog_question_oldest_age_seconds{{{BY}}}": "0x200",
 }
@@ -205,6 +207,10 @@ NIGHTS: dict[str, tuple[dict[str, str], int, set[str]]] = {
         set(),
     ),
     "a dead letter of hours ago": (but(effectlog_runs_failed="0x30 1x170"), 100, set()),
+    "a run that keeps failing": (QUIET | {FAILING: "0x30 1x170"}, 32, {"RunsKeepFailing"}),
+    "such a run during an attempt": (QUIET | {FAILING: "0x30 1x9 0 1x160"}, 41, {"RunsKeepFailing"}),
+    "such a run has succeeded": (QUIET | {FAILING: "0x30 1x9 0x160"}, 47, set()),
+    "an outage of the outbox": (QUIET | {FAILING.replace("mail", "effectlog.outbox"): "1x200"}, 40, set()),
     "a question for ten minutes": (but(effectlog_question=GROWS), 41, set()),
     "a question that nobody reads": (but(effectlog_question=GROWS), 95, {"QuestionsWait"}),
     "a doubt that needs a person": (but(effectlog_doubts="0x30 1x170"), 33, {"DoubtsNeedAPerson"}),

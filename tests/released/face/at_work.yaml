@@ -20,12 +20,13 @@ commands:
     status: 0
   doctor:
     object: [aftermath, clock.clock, clock.wall, dead_in_doubt, dead_letters.released.face.shop.fail, dead_undone,
-      doubts, held, oldest_doubt_at, paused, paused_destinations, pending, problems, questions, ring, schedules_ahead,
-      states.failed, states.held, states.succeeded, states.waiting, store.bytes, store.sqlite, store.store, store.waiting.doubt,
-      store.waiting.rate, store.waiting.signal, store.wal_bytes, store.wal_reset_bug, stuck, unreadable, unserved_queues,
-      unserved_schedules, unserved_waits, workers.alive, workers.claimed_at, workers.concurrency, workers.cut_off,
-      workers.host, workers.limits.released.face.shop.yearly, workers.name, workers.order.per_key, workers.order.priority,
-      workers.order.queue, workers.order.queues, workers.pid, workers.reported_at, workers.silent, workers.tasks]
+      doubts, failing, held, oldest_doubt_at, paused, paused_destinations, pending, problems, questions, remarks,
+      ring, schedules_ahead, states.failed, states.held, states.succeeded, states.waiting, store.bytes, store.sqlite,
+      store.store, store.waiting.doubt, store.waiting.rate, store.waiting.signal, store.wal_bytes, store.wal_reset_bug,
+      stuck, unreadable, unserved_queues, unserved_schedules, unserved_waits, workers.alive, workers.claimed_at,
+      workers.concurrency, workers.cut_off, workers.host, workers.limits.released.face.shop.yearly, workers.name,
+      workers.order.patient, workers.order.per_key, workers.order.priority, workers.order.queue, workers.order.queues,
+      workers.pid, workers.reported_at, workers.silent, workers.tasks]
     status: 1
   doubts:
     list: [account, choices.answer, choices.because, choices.means, choices.safe, choices.safe_until, correlation_id,
@@ -160,6 +161,7 @@ metrics:
   effectlog.resends in {request}: [effectlog.destination, effectlog.effect]
   effectlog.runs in {run}: [effectlog.run.state, effectlog.store]
   effectlog.runs.failed in {run}: [effectlog.store, effectlog.task]
+  effectlog.runs.failing in {run}: [effectlog.store, effectlog.task]
   effectlog.runs.waiting in {run}: [effectlog.store, effectlog.wait.kind]
   effectlog.takeover.duration in s: [effectlog.outcome, effectlog.task]
   effectlog.takeovers in {takeover}: [effectlog.reason, effectlog.task]
@@ -182,6 +184,7 @@ metrics page:
   gauge effectlog_questions_open: []
   gauge effectlog_runs: [state]
   gauge effectlog_runs_failed: [task]
+  gauge effectlog_runs_failing: [task]
   gauge effectlog_runs_waiting: [kind]
   gauge effectlog_worker_ready: []
   histogram effectlog_attempt_duration_seconds: [outcome, task]

@@ -1,0 +1,126 @@
+"""Danger: a kill, a second process or a worker of 0.5 loses the count of copies, or the run."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from support.moved_time import HOUR, MINUTE
+from support.platforms import Process, kill
+from support.polling import eventually
+from support.released_builds import ROOT, SEVENTH, environment_of
+from support.terminal import Terminal
+
+from effectlog import durable_task
+
+pytestmark = pytest.mark.slow
+
+
+class Workers:
+    """Processes of ``patient_worker.py``."""
+
+    def __init__(self, clock, provider, running: ExitStack) -> None:
+        self.clock, self.provider, self.running = clock, provider, running
+
+    def start(self, environment: dict[str, str] | None = None) -> Process:
+        words = [self.clock.store, self.clock.folder, str(self.provider.server_port)]
+        command = [sys.executable, ROOT / "tests" / "apps" / "patient_worker.py", *words]
+        process = Process(command, cwd=self.clock.folder, env=environment, stdout=subprocess.PIPE, text=True)
+        self.running.callback(process.communicate)
+        self.running.callback(process.kill)
+        assert process.stdout.readline() == "ready\n"
+        return process
+
+
+@pytest.fixture
+def workers(clock, provider) -> Iterator[Workers]:
+    with ExitStack() as running:
+        yield Workers(clock, provider, running)
+
+
+def declared(name: str):
+    return durable_task(name=name)(lambda: None)  # Only the workers' own declaration runs.
+
+
+@pytest.mark.gate_runs("postgres")
+async def test_kills_during_the_waits_change_neither_the_count_nor_the_times(log, clock, provider, workers):
+    provider.go_down("timeouts", 5 * HOUR)
+    run = await log.enqueue(declared("mail"))
+    workers.start()
+    for seconds in (MINUTE, 10 * MINUTE, 50 * MINUTE, HOUR):
+        second = workers.start()
+        await clock.work(log, seconds, step=seconds / 3)
+        kill(second.pid)
+    first, _, third, fourth = provider.requests["mail"]
+    assert (third - first >= 2 * MINUTE, fourth - first >= HOUR) == (True, True)
+    assert (await run.record()).state == "held"
+
+
+@pytest.mark.gate_runs("sqlite-*")
+@pytest.mark.parametrize("task", ["mail", "outer"])
+async def test_a_kill_in_each_request_counts_as_no_answer(log, clock, provider, workers, task):
+    provider.go_down("killed", 5 * HOUR)
+    await log.enqueue(declared(task))
+    for number in range(1, 5):
+        process = workers.start()
+        if number > 2:
+            await clock.work(log, 0)  # It sends nothing until the copy is due.
+            assert len(provider.requests["mail"]) == number - 1
+            clock.advance(2.5 * MINUTE if number == 3 else HOUR)
+        await eventually(lambda number=number: len(provider.requests["mail"]) == number)
+        kill(process.pid)
+    workers.start()
+    await eventually(lambda: log.list_runs(state="held"))
+    assert provider.applied == {"mail": 4}
+
+
+@pytest.mark.gate_runs("sqlite")
+async def test_a_kill_in_the_last_copy_holds_an_inner_run_that_a_plain_call_has_made(
+    log, clock, provider, workers
+):
+    @durable_task(name="inner", key="inner", retry="caller")
+    async def inner() -> None:
+        raise ConnectionRefusedError
+
+    with pytest.raises(ConnectionRefusedError):
+        await inner()
+    provider.go_down("timeouts", 5 * HOUR)
+    await log.enqueue(declared("outer"))
+    process = workers.start()
+    await clock.work(log, 6 * MINUTE, step=3 * MINUTE)
+    provider.go_down("killed", 5 * HOUR)
+    clock.advance(HOUR)
+    await eventually(lambda: len(provider.requests["mail"]) == 4)
+    kill(process.pid)
+    workers.start()
+    await eventually(lambda: log.list_runs(state="held"), timeout=30)
+    assert provider.applied == {"mail": 4}
+
+
+@pytest.mark.history
+@pytest.mark.gate_runs("sqlite")
+async def test_a_worker_of_0_5_fails_the_runs_and_a_retry_here_keeps_the_count(
+    log, clock, provider, workers, tmp_path: Path
+):
+    provider.go_down("timeouts", 30 * MINUTE)
+    runs = [await log.enqueue(declared(name)) for name in ("mail", "put")]
+    new = workers.start()
+    await clock.work(log, 10 * MINUTE, step=2.5 * MINUTE)
+    old_tools = Terminal(tmp_path, clock.store)
+    for command in (["doctor", "--json"], ["doubts"], ["show", runs[1].id]):
+        done = old_tools(*command, env=environment_of(SEVENTH))
+        assert ("put" in done.out, "Traceback" in done.err) == (True, False)
+    kill(new.pid)
+    old = workers.start(environment_of(SEVENTH))
+    await clock.work(log, 10 * MINUTE, step=2.5 * MINUTE)
+    assert [(await run.record()).state for run in runs] == ["failed", "failed"]
+    kill(old.pid)
+    await log.retry_runs(state="failed")
+    workers.start()
+    await clock.work(log, HOUR, step=HOUR)
+    assert [(await run.record()).state for run in runs] == ["held", "succeeded"]
+    assert provider.applied == {"mail": 4, "put": 1}
