@@ -12,9 +12,12 @@ from support.new_store import new_store
 from effectlog.store.sql.statements import statements
 
 RUNS, MOST, SINCE = 20_000, 100, 50_000
+MESSAGE = "m" * 1000
+"""Long enough that a scan of the runs reads many pages."""
 FILL_RUNS = """
-INSERT INTO {0}runs (id, task, state, due_at, created_at, attempt, errors, error_type, args)
-SELECT 'run-' || n, CASE WHEN n = {1} THEN 'rare' ELSE 'common' END, 'pending', n, n, 1, 1, 'OSError', {2} FROM {3}
+INSERT INTO {0}runs (id, task, state, due_at, created_at, attempt, errors, error_type, error_message, args)
+SELECT 'run-' || n, CASE WHEN n = {1} THEN 'rare' ELSE 'common' END, 'pending', n, n, 1, 1, 'OSError',
+       '{4}', {2} FROM {3}
 """
 FILL_ATTEMPTS = """
 INSERT INTO {0}attempts (run_id, number, owner, worker, started_at, ended_at, outcome, error_type)
@@ -28,7 +31,7 @@ def test_on_sqlite_it_reads_a_bounded_number_of_rows(tmp_path) -> None:
         f"(WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < {RUNS}) SELECT n FROM s)"
     )
     with closing(sqlite3.connect(new_store(tmp_path))) as store:
-        store.execute(FILL_RUNS.format("effectlog_", RUNS, "x'5b5d'", numbers))
+        store.execute(FILL_RUNS.format("effectlog_", RUNS, "x'5b5d'", numbers, MESSAGE))
         store.execute(FILL_ATTEMPTS.format("effectlog_"))
         store.set_progress_handler(lambda: 1, RUNS)  # It interrupts a longer statement.
         found = store.execute(statements("sqlite")["count_failing"], {"since": SINCE, "most": MOST})
@@ -45,7 +48,9 @@ async def test_on_postgresql_it_reads_a_bounded_number_of_pages(
 
     store = await asyncpg.connect(postgres_database)
     try:
-        await store.execute(FILL_RUNS.format("effectlog.", RUNS, "'[]'", f"generate_series(1, {RUNS}) AS n"))
+        await store.execute(
+            FILL_RUNS.format("effectlog.", RUNS, "'[]'", f"generate_series(1, {RUNS}) AS n", MESSAGE)
+        )
         await store.execute(FILL_ATTEMPTS.format("effectlog.") + "; ANALYZE" * analyzed)
         statement = statements_for("effectlog")["count_failing"]
         assert list(map(tuple, await store.fetch(statement, SINCE, MOST))) == FOUND

@@ -57,7 +57,7 @@ NEEDED_IN = {
         _core/keys _core/runs/test_on_dead.py _core/runs/test_search.py _core/runs/within _core/telemetry
         _core/test_child_processes.py _core/effects/test_codec_outage.py system/test_ordinary_day.py
         _core/checks/test_sessions.py _core/checks/test_written_arguments.py _core/runs/test_live_errors.py
-        system/test_frozen_time.py
+        system/test_frozen_time.py system/patient
     """,
     "history": "released/programs released/migrations",
 }
@@ -69,7 +69,7 @@ POSTGRES_CASE = re.compile(r"\bpostgres(ql)?\b")
 SAMPLED_ON_POSTGRES = """
     cli ui web _tools system/test_ordinary_day.py _core/attempt _core/clients _core/decorators _core/keys
     _core/effects/test_*.py _core/effects/beside _core/effects/doubt _core/effects/waits _core/features
-    _core/effects/determinism
+    _core/effects/determinism system/patient/test_copies.py
 """
 """These test code that is the same for both stores. The gate runs a fifth of their cases on PostgreSQL."""
 NEEDS = {"postgres", "framework", "browser", "history", "slow", "long", "nightly", "timed", "paced"}

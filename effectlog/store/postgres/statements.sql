@@ -1362,6 +1362,7 @@ WHERE state = 'failed' AND finished_at >= $1::float8 GROUP BY task ORDER BY task
 -- Examines each task's oldest runs with an error. ``old`` is a run's last attempt that had ended by the given
 -- time. The run was failing then if it counts more errors than have come since. A failed look-up or a
 -- Retry-After counts as no error, so there ``old`` decides. Time that the run has spent held doesn't count.
+-- The states are spelled out, or the planner would search all runs with errors for a state that none has.
 WITH RECURSIVE names AS (
     SELECT pg_catalog.min(task) AS task FROM {schema}.runs
     UNION ALL
@@ -1369,11 +1370,13 @@ WITH RECURSIVE names AS (
     FROM names WHERE names.task IS NOT NULL
 )
 SELECT names.task, pg_catalog.count(*), pg_catalog.min(r.id)
-FROM names, (VALUES ('pending'), ('waiting')) AS wanted(state), LATERAL (
-    SELECT id, state, errors FROM {schema}.runs
-    WHERE task = names.task AND state = wanted.state AND created_at <= $1::float8 AND error_type IS NOT NULL
-    ORDER BY created_at LIMIT $2::bigint
-) AS r WHERE (
+FROM names, LATERAL (
+    (SELECT id, state, errors FROM {schema}.runs WHERE task = names.task AND state = 'pending'
+     AND created_at <= $1::float8 AND error_type IS NOT NULL ORDER BY created_at LIMIT $2::bigint)
+    UNION ALL
+    (SELECT id, state, errors FROM {schema}.runs WHERE task = names.task AND state = 'waiting'
+     AND created_at <= $1::float8 AND error_type IS NOT NULL ORDER BY created_at LIMIT $2::bigint)
+) AS r WHERE names.task IS NOT NULL AND (
     SELECT old.outcome <> 'held' AND (old.error_type IS NOT NULL AND (r.state = 'waiting' OR old.outcome = 'released')
         OR r.errors > (
         SELECT pg_catalog.count(*) FROM {schema}.attempts

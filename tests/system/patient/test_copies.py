@@ -271,6 +271,7 @@ async def test_a_concurrent_call_is_not_taken_for_another_way(log, clock, world)
 
 
 @on_sqlite
+@pytest.mark.slow
 async def test_a_bug_in_the_task_is_retried_for_a_day_and_then_handled_once(log, clock, world):
     send, dead = world.effect("mail"), []
     alert = durable_task(name="alert")(lambda run_id, error: dead.append(error))
