@@ -36,7 +36,7 @@ def receipt_with_bug() -> None:
     raise KeyError("after sending")
 
 
-@durable_task(name="matrix.inner", key="inner", retry="caller")
+@durable_task(name="matrix.restarted", key="inner", retry="caller")
 def inner() -> None:
     put()
 
