@@ -38,11 +38,10 @@ from effectlog._tools.operator.formats import (
     shortened,
     size,
     span,
-    stretches,
     totals,
     why_replayed,
 )
-from effectlog._tools.operator.run_notes import notes_about, status_of, wait_of
+from effectlog._tools.operator.run_notes import notes_about, status_of, stretches, wait_of
 from effectlog._tools.operator.undo_progress import Progress, progress_of
 from effectlog._tools.operator.words import explained, value_text
 from effectlog.cli.approvals import question_lines

@@ -6,12 +6,10 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
-from itertools import groupby
 from types import MappingProxyType
 
-from effectlog._base.model import AttemptRecord, EffectRecord, ErrorInfo, Waiting
+from effectlog._base.model import EffectRecord, ErrorInfo, Waiting
 from effectlog._base.printable import counted, moment, one_line
-from effectlog._core.runs.records import folded
 from effectlog._tools.operator.words import plain
 
 _OURS = re.compile(r"^effectlog\.(?:errors\.)?(\w+)$")
@@ -21,15 +19,6 @@ _AWAITED = {"rate": "a slot: rate limit", "doubt": "the next check of the in-dou
 
 def shortened(text: str, limit: int) -> str:
     return text if len(text) <= limit else text[: max(1, limit - 1)] + "…"
-
-
-def stretches(attempts: Iterable[AttemptRecord]) -> list[list[AttemptRecord]]:
-    """Group consecutive attempts that have ended alike, apart from the numbers and ids in their errors."""
-
-    def end(one: AttemptRecord) -> object:
-        return one.outcome, one.error and (one.error.type, folded(one.error.message))
-
-    return [list(alike) for _, alike in groupby(attempts, end)]
 
 
 def error_text(error: ErrorInfo | None) -> str:

@@ -342,7 +342,10 @@ asyncio.run(main())
 """
 
 
-def test_a_script_without_logging_prints_nothing(tmp_path: Path) -> None:
+def test_a_script_without_logging_prints_only_its_workers_dead_letter(tmp_path: Path) -> None:
     command = [sys.executable, "-c", SCRIPT, str(tmp_path / "orders.db")]
     ended = subprocess.run(command, capture_output=True, text=True, check=True)
-    assert (ended.stdout, ended.stderr) == ("failed\n", "")
+    (line,) = ended.stderr.splitlines()
+    assert ended.stdout == "failed\n"
+    assert line.startswith("effectlog: ValueError: declined. Run ")
+    assert "has failed after 2 tries, and is a dead letter" in line

@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter, defaultdict
 from contextlib import suppress
 from functools import partial
+from uuid import uuid4
 
 import pytest
 from support.moved_time import DAY, HOUR, MINUTE
@@ -40,7 +41,9 @@ class World:
             return self.request(name)
 
         self.script[name] = [*script] or [None]
-        declare = effect(key=name, name=name, **{"in_doubt": "resend", "not_applied": NOT_SENT, **options})
+        declare = effect(
+            key=name, name=f"{name} {uuid4()}", **{"in_doubt": "resend", "not_applied": NOT_SENT, **options}
+        )
         return declare(send_async if is_async else lambda: self.request(name))
 
     @property
@@ -384,19 +387,19 @@ async def test_other_inner_failures_stay_final(log, clock, world, inner, outer, 
     [([*[ConnectionRefusedError] * 15, None], "succeeded", 16), ([TimeoutError], "held", 4)],
 )
 async def test_the_undo_is_patient_too(log, clock, world, script, state, requests):
-    charge = world.effect("charge", undo=world.effect("refund", *script))
+    charge = world.effect("book", undo=world.effect("give back", *script))
     ship = world.effect("ship", DeclinedError, final=DeclinedError)
     record = await ended(log, clock, patient(lambda: (charge(), ship()), on_failure="undo"))
     (undo,) = await log.list_runs(parent_id=record.id)
-    assert (undo.state, world.counts) == (state, {"charge": 1, "ship": 1, "refund": requests})
+    assert (undo.state, world.counts) == (state, {"book": 1, "ship": 1, "give back": requests})
 
 
 @on_sqlite
 async def test_a_subscriber_outlasts_an_outage(log, clock, world):
     send = world.effect("mail", *[ConnectionRefusedError] * 12, None)
-    _task = patient(lambda order: send(), on="order.placed")
+    _task = patient(lambda order: send(), on="patient.placed")
     async with log.worker():
-        (run,) = await log.emit("order.placed", "A-1")
+        (run,) = await log.emit("patient.placed", "A-1")
         await clock.work(log)
     assert ((await run.record()).state, world.counts) == ("succeeded", {"mail": 13})
 

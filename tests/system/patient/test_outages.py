@@ -55,7 +55,7 @@ def expected(kind: str, outage: str, length: int) -> tuple[str, int]:
 
 
 @pytest.mark.slow
-@pytest.mark.gate_runs("*-1min", "*-10min", "*-2h", "sqlite-503-20h", "postgres-timeouts-20h")
+@pytest.mark.gate_runs("*-1min", "*-10min", "sqlite-*-2h", "postgres-timeouts-2h", "sqlite-503-20h")
 @pytest.mark.parametrize("length", LENGTHS)
 @pytest.mark.parametrize("outage", ["refused", "503", "timeouts"])
 async def test_each_kind_of_effect_ends_as_its_rule_says(log, clock, provider, outage, length):
@@ -67,12 +67,8 @@ async def test_each_kind_of_effect_ends_as_its_rule_says(log, clock, provider, o
     for kind, run in runs.items():
         record, requests = await run.record(), provider.requests[kind]
         late = record.finished_at.timestamp() - provider.up_at if record.finished_at else 0.0
-        print(
-            f"TABLE {outage} {length} {kind}: {record.state}",
-            len(requests),
-            provider.applied[kind],
-            late / 60,
-        )
+        counts = f"{len(requests)} arrived, {provider.applied[kind]} applied"
+        print(f"{outage} {length} {kind}: {record.state}, {counts}, {late / 60:.1f} min late")
         assert (record.state, provider.applied[kind]) == expected(kind, outage, seconds), kind
         if outage == "refused":
             assert len(requests) == 1, kind

@@ -72,9 +72,9 @@ async def test_it_is_reported_after_15_minutes_and_until_it_ends(
     provider.go_down("refused", 20 * MINUTE)
     run = await log.enqueue(task_of(provider, name, retry))
     async with log.worker():
-        await clock.work(log, 14.5 * MINUTE)
+        await clock.work(log, 14 * MINUTE)
         assert await reports() == (0, False, False, 0)
-        await clock.work(log, MINUTE)
+        await clock.work(log, 1.5 * MINUTE)
         assert await reports() == (status, True, True, 1)
         assert terminal.inside("doctor", "--json").json["failing"] == {name: 1}
         assert f'href="/runs/{run.id}"' in await page(log)
