@@ -264,7 +264,9 @@ async def test_a_concurrent_call_is_not_taken_for_another_way(log, clock, world)
     ship = world.effect("ship", *[ConnectionRefusedError] * 5, None, is_async=True)
 
     async def job() -> None:
-        await asyncio.gather(mail(), ship())
+        for outcome in await asyncio.gather(mail(), ship(), return_exceptions=True):
+            if isinstance(outcome, Exception):
+                raise outcome
 
     record = await ended(log, clock, patient(job, on_divergence="hold"))
     assert (record.state, world.counts) == ("succeeded", {"mail": 3, "ship": 6})
