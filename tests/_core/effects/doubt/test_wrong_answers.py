@@ -218,9 +218,14 @@ async def test_a_cancelled_run_that_is_tried_again_still_sends_nothing(log: Effe
 async def test_a_wrong_answer_reopens_the_doubt_despite_a_completed_sibling(log: EffectLog) -> None:
     """They are begun after it in each attempt, and have nothing to do with its answer."""
 
+    @effect(key="charge", in_doubt="hold")
+    async def charge_beside() -> str:
+        await eventually(lambda: "after" in sent)  # An attempt that holds its run sends nothing more.
+        raise ConnectionError("no answer")
+
     @durable_task(retry=Retry(max_attempts=1))
     async def side_by_side() -> str:
-        charged, _ = await asyncio.gather(charge(), after())
+        charged, _ = await asyncio.gather(charge_beside(), after())
         return charged
 
     run = await log.enqueue(side_by_side)
@@ -238,17 +243,21 @@ async def test_a_running_attempt_accepts_the_corrected_answer_without_a_restart(
 
     @effect(key="long")
     async def long() -> None:
-        _lose_answer("long")
         begun.set()
         await over.wait()
+        _lose_answer("long")
 
     async def charge_and_end_the_other() -> str:
-        charged = await charge()
-        over.set()
-        return charged
+        await begun.wait()  # An attempt that holds its run sends nothing more, so the other call goes first.
+        try:
+            return await charge()
+        finally:
+            over.set()
 
     @durable_task(retry=Retry(max_attempts=1))
     async def beside() -> str:
+        begun.clear()
+        over.clear()
         charged, _ = await asyncio.gather(charge_and_end_the_other(), long())
         return charged
 
@@ -256,11 +265,10 @@ async def test_a_running_attempt_accepts_the_corrected_answer_without_a_restart(
     async with log.worker(), asyncio.timeout(20):
         await _held(run)
         await _answer_without_the_code(log, run, "charge", 4711)
-        await begun.wait()
         await eventually(lambda: log.list_doubts(effect="charge"))
         await _answer_without_the_code(log, run, "charge", "ch_1")
         assert await run.result() == "ch_1"
-    assert (sent.count("charge"), len((await run.record()).attempts)) == (1, 2)
+    assert (sent.count("charge"), sent.count("long"), len((await run.record()).attempts)) == (1, 2, 2)
 
 
 async def test_a_timeout_around_a_wrongly_resolved_effect_sends_no_fallback(
