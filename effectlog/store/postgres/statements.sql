@@ -1377,8 +1377,8 @@ FROM names, LATERAL (
     (SELECT id, state, errors FROM {schema}.runs WHERE task = names.task AND state = 'waiting'
      AND created_at <= $1::float8 AND error_type IS NOT NULL ORDER BY created_at LIMIT $2::bigint)
 ) AS r WHERE names.task IS NOT NULL AND (
-    SELECT old.outcome <> 'held' AND (old.error_type IS NOT NULL AND (r.state = 'waiting' OR old.outcome = 'released')
-        OR r.errors > (
+    SELECT old.outcome <> 'held' AND (
+        old.error_type IS NOT NULL AND (r.state = 'waiting' OR old.outcome = 'released') OR r.errors > (
         SELECT pg_catalog.count(*) FROM {schema}.attempts
         WHERE run_id = r.id AND number > old.number AND outcome IN ('error', 'timed_out')))
     FROM {schema}.attempts AS old WHERE old.run_id = r.id AND old.ended_at <= $1::float8

@@ -779,8 +779,8 @@ WHERE r.seq IN (
     WHERE task = names.task AND state = wanted.column1 AND created_at <= :since AND error_type IS NOT NULL
     ORDER BY created_at LIMIT :most
 ) AND (
-    SELECT old.outcome <> 'held' AND (old.error_type IS NOT NULL AND (r.state = 'waiting' OR old.outcome = 'released')
-        OR r.errors > (
+    SELECT old.outcome <> 'held' AND (
+        old.error_type IS NOT NULL AND (r.state = 'waiting' OR old.outcome = 'released') OR r.errors > (
         SELECT count(*) FROM effectlog_attempts
         WHERE run_id = r.id AND number > old.number AND outcome IN ('error', 'timed_out')))
     FROM effectlog_attempts AS old WHERE old.run_id = r.id AND old.ended_at <= :since ORDER BY old.number DESC LIMIT 1
