@@ -1,0 +1,118 @@
+"""Decides, without I/O, what an effect's error proves. The first row that fits decides.
+
+=  ===================  ==============================================================  ================
+.  the error is         and                                                             outcome
+=  ===================  ==============================================================  ================
+1  known to a contract  says that the operation exists, is in flight or is another one  as it says
+2  in ``final=``        follows a lost answer, and may not be about that request        set aside
+3  in ``final=``        follows a lost answer, without a contract that deduplicates     held, or final
+4  in ``final=``        no other values can replace it, or nothing else may be applied  final
+5  Stripe's decline     answers every open request, and isn't in ``not_applied=``       final
+6  a refusal            follows no write                                                not applied
+7  anything else                                                                        in doubt
+=  ===================  ==============================================================  ================
+
+After a write, row 2 leaves this request in doubt too. Row 3 holds a strict task, and warns in any other.
+Row 6 takes an error in ``not_applied=``, and a refusal that the contract or Stripe's SDK recognises.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from msgspec import Struct
+
+from effectlog._base.contract import Verdict
+from effectlog._core.clients.stripe_refusals import Refusal
+
+
+class Facts(Struct, frozen=True, kw_only=True):
+    """What is known when an effect's function has raised an error."""
+
+    # The error.
+    verdict: Verdict = Verdict.UNKNOWN
+    """What the contract's classifier says."""
+    final: bool = False
+    """Whether ``final=`` names it."""
+    not_applied: bool = False
+    """Whether ``not_applied=`` names it, or the contract knows it as a refusal."""
+    lasting: bool = False
+    """Whether it refuses a message for what is in it, so that a retry would be refused too."""
+    by_stripe: Refusal | None = None
+    """What the responses to Stripe's SDK prove."""
+    unconnected: bool = False
+    """Whether it is, or wraps, a failure to connect."""
+    turned_away: bool = False
+    """Whether it can arise before the destination looks for an earlier request, or while that executes."""
+
+    # What came before it.
+    alone: bool = True
+    """Whether every earlier request has an outcome."""
+    after_lost: bool = False
+    """Whether an earlier request without an outcome may have reached the destination."""
+    after_write: bool = False
+    """Whether this call of the function may have applied another write to Stripe."""
+
+    # The declarations.
+    deduplicates: bool = False
+    """Whether the contract says that the destination recognises a resend."""
+    strict: bool = False
+    """Whether the task takes no guess for proof."""
+    replaceable: bool = False
+    """Whether the task's ``ignore=`` lets the next call bring other values for a failed request."""
+
+
+class Outcome(Enum):
+    """What an error proves."""
+
+    EXISTS = auto()
+    """An earlier request was applied."""
+    IN_FLIGHT = auto()
+    """An earlier request is being executed."""
+    KEY_MISUSED = auto()
+    """An earlier request had other parameters, and may have been applied."""
+    FINAL = auto()
+    """The operation has failed for good."""
+    PRESUMED_FINAL = auto()
+    """The same, although no contract says that the error is about the earlier request too."""
+    HELD = auto()
+    """A person must decide whether it is."""
+    SET_ASIDE = auto()
+    """This request was not applied, but its ``final=`` error doesn't end the doubt about an earlier one."""
+    NOT_APPLIED = auto()
+    """This request was not applied. Any doubt about an earlier one stays."""
+    IN_DOUBT = auto()
+    """This request may have been applied."""
+
+
+_BY_VERDICT = {
+    Verdict.APPLIED: Outcome.EXISTS,
+    Verdict.IN_FLIGHT: Outcome.IN_FLIGHT,
+    Verdict.KEY_MISUSED: Outcome.KEY_MISUSED,
+}
+
+
+def decide(facts: Facts) -> Outcome:  # noqa: PLR0911 - one for each row
+    """Return the outcome that the table gives."""
+    if facts.verdict in _BY_VERDICT:
+        return _BY_VERDICT[facts.verdict]
+    if facts.final and facts.after_lost and facts.turned_away:
+        return Outcome.IN_DOUBT if facts.after_write else Outcome.SET_ASIDE
+    if facts.final and facts.after_lost and not facts.deduplicates:
+        return Outcome.HELD if facts.strict else Outcome.PRESUMED_FINAL
+    if facts.final and (not facts.replaceable or (facts.alone and not facts.after_write)):
+        return Outcome.FINAL
+    if facts.by_stripe == "declined" and facts.alone and not facts.not_applied:
+        return Outcome.FINAL
+    if (facts.not_applied or facts.by_stripe) and not facts.after_write:
+        return Outcome.NOT_APPLIED
+    return Outcome.IN_DOUBT
+
+
+def means_not_sent(facts: Facts, outcome: Outcome) -> bool:
+    """Whether the task may take the error for "not sent", which says nothing about an earlier request."""
+    if facts.by_stripe == "declined":
+        return False  # Stripe repeats a decline for its key, so it is the earlier request's answer too.
+    if outcome in (Outcome.SET_ASIDE, Outcome.NOT_APPLIED):
+        return True
+    return facts.unconnected and not facts.after_write

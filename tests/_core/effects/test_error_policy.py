@@ -1,0 +1,64 @@
+"""Danger: an error is taken for proof that it doesn't give, or the table says otherwise than the code."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+
+import pytest
+from msgspec.structs import fields
+
+from effectlog._base.contract import Verdict
+from effectlog._core.effects.error_policy import Facts, Outcome, decide, means_not_sent
+
+RESENT = {"alone": False, "after_lost": True}
+ROWS = {
+    "1 exists": (Facts(verdict=Verdict.APPLIED, final=True), Outcome.EXISTS),
+    "1 in flight": (Facts(verdict=Verdict.IN_FLIGHT, final=True), Outcome.IN_FLIGHT),
+    "1 another one": (Facts(verdict=Verdict.KEY_MISUSED, final=True), Outcome.KEY_MISUSED),
+    "2": (Facts(final=True, turned_away=True, deduplicates=True, **RESENT), Outcome.SET_ASIDE),
+    "2 after a write": (Facts(final=True, turned_away=True, after_write=True, **RESENT), Outcome.IN_DOUBT),
+    "2 needs a lost answer": (Facts(final=True, turned_away=True), Outcome.FINAL),
+    "3": (Facts(final=True, **RESENT), Outcome.PRESUMED_FINAL),
+    "3 strict": (Facts(final=True, strict=True, **RESENT), Outcome.HELD),
+    "4": (Facts(final=True, deduplicates=True, after_write=True, **RESENT), Outcome.FINAL),
+    "4 replaceable": (Facts(final=True, replaceable=True), Outcome.FINAL),
+    "4 not after a write": (Facts(final=True, replaceable=True, after_write=True), Outcome.IN_DOUBT),
+    "4 not after a doubt": (Facts(final=True, replaceable=True, alone=False), Outcome.IN_DOUBT),
+    "5": (Facts(by_stripe="declined"), Outcome.FINAL),
+    "5 not after a doubt": (Facts(by_stripe="declined", **RESENT), Outcome.NOT_APPLIED),
+    "5 not if declared": (Facts(by_stripe="declined", not_applied=True), Outcome.NOT_APPLIED),
+    "6 declared": (Facts(not_applied=True), Outcome.NOT_APPLIED),
+    "6 by Stripe": (Facts(by_stripe="refused"), Outcome.NOT_APPLIED),
+    "6 not after a write": (Facts(not_applied=True, after_write=True), Outcome.IN_DOUBT),
+    "7": (Facts(unconnected=True), Outcome.IN_DOUBT),
+}
+
+
+@pytest.mark.parametrize(("facts", "outcome"), ROWS.values(), ids=ROWS)
+def test_each_row_of_the_table_gives_its_outcome(facts: Facts, outcome: Outcome) -> None:
+    assert decide(facts) is outcome
+
+
+def possible_facts() -> Iterator[Facts]:
+    """Yield every combination that a call can have, without a contract's verdict."""
+    values = {one.name: (False, True) for one in fields(Facts) if one.type is bool}
+    values["by_stripe"] = (None, "declined", "refused")
+    for combination in itertools.product(*values.values()):
+        facts = Facts(**dict(zip(values, combination, strict=True)))
+        both = (facts.alone and facts.after_lost) or (facts.by_stripe and facts.after_write)
+        if not both and (facts.strict or not facts.replaceable):
+            yield facts
+
+
+def test_no_combination_of_facts_takes_a_guess_for_proof() -> None:
+    for facts in possible_facts():
+        outcome = decide(facts)
+        if not (facts.final or facts.not_applied or facts.by_stripe):
+            assert outcome is Outcome.IN_DOUBT, facts
+        if facts.after_write:
+            assert outcome not in (Outcome.NOT_APPLIED, Outcome.SET_ASIDE), facts
+            assert not means_not_sent(facts, outcome), facts
+        if facts.replaceable and outcome in (Outcome.FINAL, Outcome.PRESUMED_FINAL):
+            assert facts.alone, facts  # Another card may follow.
+            assert not facts.after_write, facts
