@@ -20,7 +20,7 @@ def done_as_asked(before: Rows, command: Any, outcome: Any, after: Rows) -> str:
         return "a run goes on, and is not due"
     match command:
         case c.CancelRun():
-            return _cancelled(before, command, after)
+            return (_cancelled if command.failed_in is None else _closed)(before, command, after)
         case c.RetryRun():
             return _retried(before, command, outcome, after)
         case c.Claim():
@@ -50,6 +50,16 @@ def _cancelled(before: Rows, command: c.CancelRun, after: Rows) -> str:
         asked = now.state is RunState.RUNNING and now.cancel_requested
         return "" if asked else "an owner is not asked to stop, or not left the time to"
     return "" if now.state is RunState.CANCELLED else "a run that nobody executes is not cancelled"
+
+
+def _closed(before: Rows, command: c.CancelRun, after: Rows) -> str:
+    was, now = before.row(), after.row()
+    if was.state is not RunState.FAILED or was.attempt != command.failed_in:
+        return "" if after == before else "closing has changed a run that had not failed in that attempt"
+    if now.state is not RunState.CANCELLED:
+        return "a failed run is not closed"
+    kept = (now.error, after.effect(), after.undos) == (was.error, before.effect(), before.undos)
+    return "" if kept else "a closed run has lost its error, its doubt or its undo"
 
 
 def _retried(before: Rows, command: c.RetryRun, outcome: Any, after: Rows) -> str:

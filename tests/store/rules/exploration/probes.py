@@ -58,7 +58,7 @@ class Probes:
         key = (world.rows, world.holder)
         found = self._fences.get(key)
         if found is None:
-            found = self._fences[key] = self._who_owns_nothing_is_refused(world)
+            found = self._fences[key] = self._who_owns_nothing_is_refused(world) or self._closing(world)
         if not found and self._game.scope.case.undo:
             found = self._what_happened_is_undone(world)
         if not found and (rests := self._at_rest(world)):
@@ -85,6 +85,15 @@ class Probes:
         if facts.run is not None and made and facts.requests < made:
             return "the store counts fewer requests than were made"
         return ""
+
+    def _closing(self, world: World) -> str:
+        """An operator closes the failure of the last attempt, or of the one before it."""
+        game = self._game
+        if game.fact(world.rows).run is None:
+            return ""
+        last = game.ledger.rows.things[world.rows].row().attempt
+        commands = (c.CancelRun(RUN, failed_in=attempt) for attempt in (last, last - 1))
+        return next(filter(None, (game.apply(world, game.command(one))[2] for one in commands)), "")
 
     def _outcome(self, world: World, command: Any) -> Any:
         ledger = self._game.ledger

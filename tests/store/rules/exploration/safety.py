@@ -88,7 +88,8 @@ def _stops_hold(before: Rows, command: Any, outcome: Any, after: Rows) -> str:
 
 def _run_changes(before: Rows, command: Any, outcome: Any, after: Rows) -> str:
     was, now = before.row(), after.row()
-    if was.state.ended and now.state is not was.state and not isinstance(command, c.RetryRun):
+    closes = isinstance(command, c.CancelRun) and command.failed_in is not None  # It has its own promise.
+    if was.state.ended and now.state is not was.state and not (closes or isinstance(command, c.RetryRun)):
         return "a terminal state was left by something else than retry"
     if was.state.ended and after.result != before.result and not isinstance(command, c.RetryRun):
         return "the result of an ended run changed"
