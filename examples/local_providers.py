@@ -4,7 +4,7 @@ Each request prints a line. Nothing is charged or delivered. These values cause 
 
 - The card ``pm_empty`` is declined. So is ``pm_payday``, but only the first time.
 - The card ``pm_flaky`` is charged, but the answer is lost. For ``pm_flaky_empty``, a decline is lost.
-- The card ``pm_unknown`` gets a 400, which is stored under its idempotency key.
+- The card ``pm_unknown`` gets a 400, and ``pm_broken`` a 500. Each is stored under its idempotency key.
 - Mail to ``typo@...`` is refused for good.
 """
 
@@ -32,6 +32,8 @@ def charge(form: dict[str, str]) -> Answer:
     card = form.get("payment_method", "")
     if card == "pm_unknown":
         return error(400, "invalid_request_error", "no such card")
+    if card == "pm_broken":
+        return error(500, "api_error", "internal error")
     if "empty" in card or card in until_payday:
         until_payday.discard(card)
         return error(402, "card_error", "declined")
@@ -44,16 +46,19 @@ class Stripe(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         key = self.headers["Idempotency-Key"]
         form = dict(parse_qsl(self.rfile.read(int(self.headers["Content-Length"])).decode()))
+        is_repeat = key in requests and requests[key][0] == form
         if key not in requests:
             requests[key] = form, (answer := charge(form))
             if "flaky" in form.get("payment_method", ""):
                 return
-        elif requests[key][0] != form:
+        elif not is_repeat:
             answer = error(400, "idempotency_error", "this key was used with other parameters")
         else:
             print("stripe: repeats its answer")
             answer = requests[key][1]
         self.send_response_only(answer[0])
+        if is_repeat:
+            self.send_header("Idempotent-Replayed", "true")
         self.end_headers()
         self.wfile.write(json.dumps(answer[1]).encode())
 

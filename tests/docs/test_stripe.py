@@ -109,14 +109,28 @@ paid by pi_2
     follow(steps, tmp_path)
 
 
-def test_another_card_follows_a_lost_decline_once_a_person_has_resolved_it(tmp_path: Path) -> None:
-    (resolve,) = re.findall(r"(?m)^effectlog resolve .*", PAGE)
-    steps = f"""
+def test_another_card_follows_a_lost_decline_without_a_person(tmp_path: Path) -> None:
+    steps = """
 $ python orders.py A-6 pm_flaky_empty monday; python orders.py; python orders.py A-6 pm_visa monday
 stripe: declined
 unfinished
 stripe: repeats its answer
 declined
+stripe: charged pm_visa
+mail: accepted ann@example.com
+paid by pi_1
+"""
+    follow(steps, tmp_path)
+
+
+def test_another_card_follows_a_stored_500_once_a_person_has_resolved_it(tmp_path: Path) -> None:
+    (resolve,) = re.findall(r"(?m)^effectlog resolve .*", PAGE)
+    steps = f"""
+$ python orders.py A-6 pm_broken monday; python orders.py; python orders.py A-6 pm_visa monday
+stripe: internal error
+unfinished
+stripe: repeats its answer
+unfinished
 an earlier payment is being checked
 $ effectlog doctor > /dev/null 2>&1 || echo reported
 reported

@@ -19,8 +19,12 @@ class StripeServer(ThreadingHTTPServer):
         """The path and body of each write that took effect, by its account, if named, and key."""
         self.refusals: list[int | None] = []
         """The status with which each of the next writes is refused, or None if it is executed."""
-        self.declined: set[str] = set()
-        """The keys whose stored response is a 402."""
+        self.fails: int | None = None
+        """The status with which the execution of every write fails, such as a 400 for an empty balance."""
+        self.stored: dict[str, int] = {}
+        """The status of each error that is kept under its key."""
+        self.marks_repeats = True
+        """Whether a stored error is repeated with its header, which a proxy may drop."""
         self.loses = 0
         """How many of the next responses are lost."""
         self.locked = False
@@ -40,10 +44,19 @@ class _Handler(BaseHTTPRequestHandler):
             account = (self.headers["Stripe-Account"] or self.headers["Stripe-Context"] or "").split("/")[-1]
             key = key if account in ("", "platform") else f"{account} {key}"
             refusal = server.refusals.pop(0) if server.refusals else None
+            repeats = key in server.stored
             if refusal == 402:
-                server.declined.add(key)
-            if refusal or key in server.declined:
-                self._refuse(refusal or 402)
+                server.stored.setdefault(key, 402)
+            if refusal:
+                self._refuse(refusal)
+                return
+            if server.fails and key not in server.applied:
+                server.stored.setdefault(key, server.fails)
+            if key in server.stored:
+                if server.loses:
+                    server.loses -= 1
+                else:
+                    self._refuse(server.stored[key], replayed=repeats and server.marks_repeats)
                 return
             replayed = key in server.applied
             first = server.applied.setdefault(key, request)
@@ -63,9 +76,11 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self._refuse(self.server.read_status)
 
-    def _refuse(self, status: int) -> None:
+    def _refuse(self, status: int, *, replayed: bool = False) -> None:
         kind, code = ("card_error", "card_declined") if status == 402 else ("invalid_request_error", "other")
         self.send_response(status)
+        if replayed:
+            self.send_header("Idempotent-Replayed", "true")
         if status == 429 and self.server.locked:
             code = "lock_timeout"
             self.send_header("Stripe-Should-Retry", "true")

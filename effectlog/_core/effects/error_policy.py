@@ -1,24 +1,30 @@
 """Decides, without I/O, what an effect's error proves. The first row that fits decides.
 
-=  ===================  ==============================================================  ================
-.  the error is         and                                                             outcome
-=  ===================  ==============================================================  ================
-1  known to a contract  says that the operation exists, is in flight or is another one  as it says
-2  in ``final=``        follows a lost answer, and may not be about that request        set aside
-3  in ``final=``        follows a lost answer, without a contract that deduplicates     held, or final
-4  in ``final=``        no other values can replace it, or nothing else may be applied  final
-5  Stripe's decline     answers every open request, and isn't in ``not_applied=``       final
-6  a refusal            follows no write                                                not applied
-7  anything else                                                                        in doubt
-=  ===================  ==============================================================  ================
+=  =====================  ==============================================================  ==============
+.  the error is           and                                                             outcome
+=  =====================  ==============================================================  ==============
+1  known to the contract  says that the operation exists, is in flight or is another one  as it says
+2  in ``final=``          follows a lost answer, and may not be about that request        set aside
+3  in ``final=``          follows a lost answer, without a contract that deduplicates     held, or final
+4  in ``final=``          no other values can replace it, or nothing else may be applied  final
+5  Stripe's decline       answers every open request, and isn't in ``not_applied=``       final
+6  Stripe's repeated 400  no other request is open, and nothing depends on the old key    key spent
+7  a refusal              follows no write                                                not applied
+8  Stripe's repeated 5xx                                                                  stuck in doubt
+9  anything else                                                                          in doubt
+=  =====================  ==============================================================  ==============
 
 After a write, row 2 leaves this request in doubt too. Row 3 holds a strict task, and warns in any other.
-Row 6 takes an error in ``not_applied=``, and a refusal that the contract or Stripe's SDK recognises.
+Row 7 takes an error in ``not_applied=``, and a refusal that the contract or Stripe's SDK recognises.
+
+Only a repeated answer is about the key. A fresh 400 may come before Stripe looks at the key, under which a
+request may have been applied that the journal lacks, as after a restored backup.
 """
 
 from __future__ import annotations
 
 from enum import Enum, auto
+from http import HTTPStatus
 
 from msgspec import Struct
 
@@ -40,6 +46,8 @@ class Facts(Struct, frozen=True, kw_only=True):
     """Whether it refuses a message for what is in it, so that a retry would be refused too."""
     by_stripe: Refusal | None = None
     """What the responses to Stripe's SDK prove."""
+    repeated: int = 0
+    """Its status, if Stripe has only repeated what it stores under the operation's key."""
     unconnected: bool = False
     """Whether it is, or wraps, a failure to connect."""
     turned_away: bool = False
@@ -52,6 +60,10 @@ class Facts(Struct, frozen=True, kw_only=True):
     """Whether an earlier request without an outcome may have reached the destination."""
     after_write: bool = False
     """Whether this call of the function may have applied another write to Stripe."""
+    id_is_read: bool = False
+    """Whether the function has read the operation id, by which a ledger may go."""
+    later_step: bool = False
+    """Whether an earlier attempt may have applied a step that follows this effect, such as a fallback."""
 
     # The declarations.
     deduplicates: bool = False
@@ -60,6 +72,11 @@ class Facts(Struct, frozen=True, kw_only=True):
     """Whether the task takes no guess for proof."""
     replaceable: bool = False
     """Whether the task's ``ignore=`` lets the next call bring other values for a failed request."""
+
+    @property
+    def answers_all(self) -> bool:
+        """Whether the error is the outcome of every open request."""
+        return self.alone or (self.by_stripe == "declined" and self.repeated == HTTPStatus.PAYMENT_REQUIRED)
 
 
 class Outcome(Enum):
@@ -81,6 +98,10 @@ class Outcome(Enum):
     """This request was not applied, but its ``final=`` error doesn't end the doubt about an earlier one."""
     NOT_APPLIED = auto()
     """This request was not applied. Any doubt about an earlier one stays."""
+    KEY_SPENT = auto()
+    """Nothing was applied, and only a request with a new key can be."""
+    STUCK = auto()
+    """The first request may be applied, even later, and no resend will show whether it is."""
     IN_DOUBT = auto()
     """This request may have been applied."""
 
@@ -100,12 +121,17 @@ def decide(facts: Facts) -> Outcome:  # noqa: PLR0911 - one for each row
         return Outcome.IN_DOUBT if facts.after_write else Outcome.SET_ASIDE
     if facts.final and facts.after_lost and not facts.deduplicates:
         return Outcome.HELD if facts.strict else Outcome.PRESUMED_FINAL
-    if facts.final and (not facts.replaceable or (facts.alone and not facts.after_write)):
+    if facts.final and (not facts.replaceable or (facts.answers_all and not facts.after_write)):
         return Outcome.FINAL
-    if facts.by_stripe == "declined" and facts.alone and not facts.not_applied:
+    if facts.by_stripe == "declined" and facts.answers_all and not facts.not_applied:
         return Outcome.FINAL
+    key_is_free = facts.alone and not facts.id_is_read and not facts.later_step
+    if facts.by_stripe and facts.repeated == HTTPStatus.BAD_REQUEST and key_is_free:
+        return Outcome.KEY_SPENT
     if (facts.not_applied or facts.by_stripe) and not facts.after_write:
         return Outcome.NOT_APPLIED
+    if facts.repeated >= HTTPStatus.INTERNAL_SERVER_ERROR:
+        return Outcome.STUCK
     return Outcome.IN_DOUBT
 
 
@@ -113,6 +139,6 @@ def means_not_sent(facts: Facts, outcome: Outcome) -> bool:
     """Whether the task may take the error for "not sent", which says nothing about an earlier request."""
     if facts.by_stripe == "declined":
         return False  # Stripe repeats a decline for its key, so it is the earlier request's answer too.
-    if outcome in (Outcome.SET_ASIDE, Outcome.NOT_APPLIED):
+    if outcome in (Outcome.SET_ASIDE, Outcome.NOT_APPLIED, Outcome.KEY_SPENT):
         return True
     return facts.unconnected and not facts.after_write

@@ -1,12 +1,13 @@
-"""Notes which requests get stable keys from effectlog, because only equal keys are deduplicated."""
+"""Chooses and notes the keys that requests get from effectlog, because only equal keys are deduplicated."""
 
 from __future__ import annotations
 
 import json
 from functools import lru_cache
 
-from effectlog._core.clients.stripe_sdk import is_stripe, patch_on_import, patch_sdk
+from effectlog._core.clients.stripe_sdk import is_stripe, is_v1, patch_on_import, patch_sdk
 from effectlog._core.effects.call_state import CallState
+from effectlog._core.keys import operation_id
 from effectlog.store.rows import EffectRow
 
 _NOTE = "keys_per_account_in"
@@ -42,6 +43,26 @@ def noted_contract(state: CallState, effect: EffectRow | None) -> str | None:
         return None
     contract = state.spec.destination_json if earlier is None else earlier.destination
     return _with_note(contract, note, state.attempt.fence.attempt)
+
+
+def has_later_step(state: CallState, since_attempt: int = 0) -> bool:
+    """Whether an earlier attempt may have applied a step that this one hasn't reached, such as a fallback."""
+    earlier = state.attempt.journal.earlier_steps
+    return earlier is not None and any(step.place[0] >= since_attempt for step in earlier.ahead())
+
+
+def next_generation(state: CallState, effect: EffectRow | None) -> int:
+    """Return the generation of the next request's operation id.
+
+    Stripe's repeated 400 has raised it, before the task saw that error. If the task then went on, perhaps to
+    pay in another way, the request keeps its old key, under which Stripe pays nothing.
+    """
+    if effect is None or not effect.generation:
+        return 0
+    by_stripe = is_v1(state.spec.destination) and effect.resolved_by is None
+    unused = effect.operation_id == operation_id(effect.run_id, effect.key, effect.generation - 1)
+    keeps_key = by_stripe and unused and has_later_step(state, effect.attempt)
+    return effect.generation - 1 if keeps_key else effect.generation
 
 
 @lru_cache

@@ -157,7 +157,7 @@ async def test_a_mocked_error_ends_as_the_real_one_does(
         500: stripe.APIError("no"),
     }
     for status, error in errors.items():
-        server.refusals, server.declined = [status] * 3, set()
+        server.refusals, server.stored = [status] * 3, {}
         real = await outcome(log, task_of(function, **options))
         with patch("stripe.Refund.create", side_effect=error):
             assert await outcome(log, task_of(function, **options)) == real, status

@@ -12,6 +12,7 @@ from effectlog._base.contract import Verdict
 from effectlog._core.effects.error_policy import Facts, Outcome, decide, means_not_sent
 
 RESENT = {"alone": False, "after_lost": True}
+REPEATED_400 = {"by_stripe": "refused", "repeated": 400}
 ROWS = {
     "1 exists": (Facts(verdict=Verdict.APPLIED, final=True), Outcome.EXISTS),
     "1 in flight": (Facts(verdict=Verdict.IN_FLIGHT, final=True), Outcome.IN_FLIGHT),
@@ -28,10 +29,16 @@ ROWS = {
     "5": (Facts(by_stripe="declined"), Outcome.FINAL),
     "5 not after a doubt": (Facts(by_stripe="declined", **RESENT), Outcome.NOT_APPLIED),
     "5 not if declared": (Facts(by_stripe="declined", not_applied=True), Outcome.NOT_APPLIED),
-    "6 declared": (Facts(not_applied=True), Outcome.NOT_APPLIED),
-    "6 by Stripe": (Facts(by_stripe="refused"), Outcome.NOT_APPLIED),
-    "6 not after a write": (Facts(not_applied=True, after_write=True), Outcome.IN_DOUBT),
-    "7": (Facts(unconnected=True), Outcome.IN_DOUBT),
+    "5 repeated": (Facts(by_stripe="declined", repeated=402, **RESENT), Outcome.FINAL),
+    "6": (Facts(**REPEATED_400), Outcome.KEY_SPENT),
+    "6 not after a doubt": (Facts(**REPEATED_400, alone=False), Outcome.NOT_APPLIED),
+    "6 not for a ledger": (Facts(**REPEATED_400, id_is_read=True), Outcome.NOT_APPLIED),
+    "6 not after a fallback": (Facts(**REPEATED_400, later_step=True), Outcome.NOT_APPLIED),
+    "7 declared": (Facts(not_applied=True), Outcome.NOT_APPLIED),
+    "7 by Stripe": (Facts(by_stripe="refused"), Outcome.NOT_APPLIED),
+    "7 not after a write": (Facts(not_applied=True, after_write=True), Outcome.IN_DOUBT),
+    "8": (Facts(repeated=500), Outcome.STUCK),
+    "9": (Facts(unconnected=True), Outcome.IN_DOUBT),
 }
 
 
@@ -43,7 +50,7 @@ def test_each_row_of_the_table_gives_its_outcome(facts: Facts, outcome: Outcome)
 def possible_facts() -> Iterator[Facts]:
     """Yield every combination that a call can have, without a contract's verdict."""
     values = {one.name: (False, True) for one in fields(Facts) if one.type is bool}
-    values["by_stripe"] = (None, "declined", "refused")
+    values |= {"by_stripe": (None, "declined", "refused"), "repeated": (0, 400, 402, 500)}
     for combination in itertools.product(*values.values()):
         facts = Facts(**dict(zip(values, combination, strict=True)))
         both = (facts.alone and facts.after_lost) or (facts.by_stripe and facts.after_write)
@@ -55,10 +62,12 @@ def test_no_combination_of_facts_takes_a_guess_for_proof() -> None:
     for facts in possible_facts():
         outcome = decide(facts)
         if not (facts.final or facts.not_applied or facts.by_stripe):
-            assert outcome is Outcome.IN_DOUBT, facts
+            assert outcome in (Outcome.IN_DOUBT, Outcome.STUCK), facts
         if facts.after_write:
-            assert outcome not in (Outcome.NOT_APPLIED, Outcome.SET_ASIDE), facts
+            assert outcome not in (Outcome.NOT_APPLIED, Outcome.SET_ASIDE, Outcome.KEY_SPENT), facts
             assert not means_not_sent(facts, outcome), facts
         if facts.replaceable and outcome in (Outcome.FINAL, Outcome.PRESUMED_FINAL):
-            assert facts.alone, facts  # Another card may follow.
+            assert facts.alone or facts.repeated == 402, facts  # Another card may follow.
             assert not facts.after_write, facts
+        if not facts.repeated:
+            assert outcome not in (Outcome.KEY_SPENT, Outcome.STUCK), facts

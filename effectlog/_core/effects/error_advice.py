@@ -1,0 +1,92 @@
+"""Says what to do about an error that leaves an effect in doubt, in the effect's record and in the log."""
+
+from __future__ import annotations
+
+import logging
+import re
+from dataclasses import replace
+
+from effectlog._base.caused_by import by_class
+from effectlog._base.error_info import describe
+from effectlog._base.model import ErrorInfo
+from effectlog._base.printable import effect_command
+from effectlog._core.effects.call_state import CallState
+from effectlog._core.effects.error_policy import Facts
+from effectlog._core.keys import shown
+from effectlog.store.from_url import store_flag
+
+logger = logging.getLogger("effectlog")
+
+_ADVICE, _REPEATS = "final= ", "Stripe repeats this error"
+"""How each piece of advice begins that follows the text of a doubt's error, in brackets."""
+_AFTER_WRITE = f"{_ADVICE}doesn't name this error, and an earlier write to Stripe may have been applied"
+_NO_PROOF = f"{_ADVICE}is no proof here, because an earlier request or write may have been applied"
+UNBACKED = "its resend has raised a final= error, which may say nothing about the earlier request"
+
+_ANSWERS = {"applied": "--applied JSON", "absent": "--not-applied", "anew": "--not-applied --new-operation"}
+_SET_ASIDE = (
+    f"{_ADVICE}is no proof here, because an earlier request got no answer, and may still be executing. Wait "
+    "some minutes, then check at the destination. If it was applied: {applied}. If not: {absent}"
+)
+_STUCK = f"{_REPEATS} for every resend, and may yet finish the request. Check at Stripe. "
+_STUCK_ALONE = _STUCK + "If it was applied: {applied}. Only if it has certainly failed: {anew}"
+_STUCK_AFTER_WRITE = _STUCK + "A new key would repeat an earlier write, so finish by hand, then: {applied}"
+
+
+def with_cure(state: CallState, error: BaseException, facts: Facts) -> ErrorInfo:
+    """Describe an error that leaves a doubt. If it wraps a ``final=`` error, name ``caused_by`` and warn."""
+    info, spec, cause = describe(error), state.spec, error.__cause__
+    if facts.final:
+        return replace(info, message=f"{info.message} ({_NO_PROOF})")
+    if not isinstance(error, Exception) or not isinstance(cause, by_class(spec.final)):
+        return replace(info, message=f"{info.message} ({_AFTER_WRITE})") if facts.after_write else info
+    name = type(cause).__qualname__
+    cure = (
+        f"{_ADVICE}doesn't follow causes: if {name} proves that the destination refused the request, add "
+        f"effectlog.caused_by({name}) to final="
+    )
+    message = f"effect {spec.name} of run {state.attempt.run_id} is in doubt after {info.type}; {cure}"
+    state.warn("wrapped-final", message, name)
+    return replace(info, message=f"{info.message} ({cure})")
+
+
+def set_aside(state: CallState, error: BaseException) -> ErrorInfo:
+    """Log and describe a ``final=`` error that the task won't get, because it follows a lost answer."""
+    return _with_way_out(state, error, _SET_ASIDE)
+
+
+def stuck(state: CallState, error: BaseException, facts: Facts) -> ErrorInfo:
+    """Log and describe a 5xx that Stripe stores under the operation's key."""
+    return _with_way_out(state, error, _STUCK_AFTER_WRITE if facts.after_write else _STUCK_ALONE)
+
+
+def _with_way_out(state: CallState, error: BaseException, advice: str) -> ErrorInfo:
+    """Only the log gets whole commands, because the store's address differs between machines."""
+    info, run_id, key = describe(error), state.attempt.run_id, state.call.key
+    by = f"--by YOU{store_flag(state.attempt.store_name)}"
+    whole = {
+        name: f"'{effect_command('resolve', run_id, key, f'{how} {by}')}'" for name, how in _ANSWERS.items()
+    }
+    short = {name: f"resolve {how}" for name, how in _ANSWERS.items()}
+    line = "effectlog: effect %r of run %s raised %s, and stays in doubt: %s"
+    logger.warning(line, key, run_id, info.type, advice.format_map(whole), extra=state.extra)
+    return replace(info, message=f"{info.message} ({advice.format_map(short)})")
+
+
+def without_advice(error: ErrorInfo) -> str:
+    """Return the message of an effect's error as its exception had it. The record has no field for advice."""
+    return re.split(rf" \((?:{_ADVICE}|{_REPEATS})", error.message)[0]
+
+
+def misused(state: CallState, error: BaseException) -> str:
+    """Return the reason to hold an effect whose key the destination knows with other parameters."""
+    effect = state.effect
+    then = effect.fingerprints if effect else {}
+    now = state.attempt.runtime.seals.like(then, state.call.fingerprints, state.attempt.run_id)
+    ignored = f" (not compared: {', '.join(sorted(state.spec.ignore))})" if state.spec.ignore else ""
+    return (
+        f"the destination has this key with other parameters: {error}. The arguments' fingerprints were "
+        f"{shown(then)} and are {shown(now)}{ignored}, so the change is in data that the function reads "
+        "itself. The first request may have been applied: check the destination, then resolve the effect; "
+        "NotApplied(new_operation=True) sends it again under a new id"
+    )

@@ -1,0 +1,128 @@
+"""Danger: "out of stock" after a lost answer leaves a paid order for ever, or refunds one that is shipped."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import threading
+import uuid
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+from support.polling import eventually_sync
+from support.terminal import Terminal
+
+from effectlog import Destination, Retry, RunFailed, durable_task, effect, operation_id
+
+LOST = 0
+
+
+class OutOfStock(Exception):
+    pass
+
+
+class Warehouse(HTTPServer):
+    """Gives its ``answers`` in order, and repeats the last one."""
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.answers: list[int] = []
+        self.keys: list[str] = []
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: Warehouse
+
+    def do_POST(self) -> None:
+        answers = self.server.answers
+        self.server.keys.append(self.headers["Idempotency-Key"])
+        if (status := answers.pop(0) if answers[1:] else answers[0]) != LOST:
+            self.send_response_only(status)
+            self.end_headers()
+
+
+@pytest.fixture
+def warehouse() -> Iterator[Warehouse]:
+    with Warehouse() as server:
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        yield server
+        server.shutdown()
+        thread.join()
+
+
+def shop(warehouse: Warehouse, money: list[str], **options: Any) -> Any:
+    name = uuid.uuid4().hex
+
+    @effect(key="refund", name=f"{name}.refund", in_doubt="hold")
+    def refund() -> None:
+        money.append("refund")
+
+    @effect(key="charge", name=f"{name}.charge", in_doubt="hold", undo=refund)
+    def charge() -> None:
+        money.append("charge")
+
+    @effect(key="ship", name=f"{name}.ship", destination=Destination("stock", settle=0), final=OutOfStock)
+    def ship() -> str:
+        url = f"http://127.0.0.1:{warehouse.server_port}"
+        try:
+            httpx.post(url, headers={"Idempotency-Key": operation_id()}, verify=False).raise_for_status()
+        except httpx.HTTPStatusError as error:
+            raise OutOfStock("no such parcel") from error
+        return "shipped"
+
+    @durable_task(key="one", name=name, **{"retry": Retry(3, delay=0), "on_failure": "undo"} | options)
+    def order() -> str:
+        charge()
+        return ship()
+
+    return order
+
+
+def logged_answers(caplog: pytest.LogCaptureFixture) -> list[list[str]]:
+    line = [message for message in caplog.messages if "stays in doubt" in message][-1]
+    assert re.search(r"effect 'ship' of run \S+ raised \S*OutOfStock.* Wait some minutes", line)
+    commands = re.findall(r"'effectlog (resolve .*?)'(?:\.|$)", line)
+    return [shlex.split(one.replace("JSON", """'"found"'""").replace("YOU", "ann")) for one in commands]
+
+
+def test_the_logged_answer_refunds_an_order_that_is_out_of_stock(
+    warehouse: Warehouse, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    terminal, money, warehouse.answers = Terminal(tmp_path), [], [LOST, 409]
+    order = shop(warehouse, money)
+    with terminal.log() as log, log.sync.worker(tasks=[order]):
+        log.sync.enqueue(order)
+        eventually_sync(lambda: any("is held" in line for line in caplog.messages))
+        assert (money, len(warehouse.keys)) == (["charge"], 3)
+        shown = " ".join(terminal.inside("doubts").out.split())
+        assert re.search(r"OutOfStock: no such parcel .* Wait some minutes.* resolve --not-applied", shown)
+        assert terminal.inside(*logged_answers(caplog)[1]).code == 0
+        eventually_sync(lambda: money == ["charge", "refund"])
+    assert (len(warehouse.keys), len(set(warehouse.keys))) == (3, 1)
+
+
+def test_the_logged_answer_finishes_an_order_that_was_shipped(
+    warehouse: Warehouse, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    terminal, money, warehouse.answers = Terminal(tmp_path), [], [LOST, 409]
+    order = shop(warehouse, money, retry="caller", on_failure=None)
+    with terminal.log():
+        for _ in range(2):
+            with pytest.raises(httpx.RemoteProtocolError) as raised:
+                order()
+            assert isinstance(raised.value, RunFailed)
+        assert terminal.inside(*logged_answers(caplog)[0]).code == 0
+        assert order() == "found"
+    assert (money, len(warehouse.keys)) == (["charge"], 2)
+
+
+def test_a_slow_shipment_finishes_without_a_person_or_a_refund(warehouse: Warehouse, tmp_path: Path) -> None:
+    money, warehouse.answers = [], [LOST, 409, 200]
+    with Terminal(tmp_path).log():
+        assert shop(warehouse, money)() == "shipped"
+    assert (money, len(warehouse.keys)) == (["charge"], 3)
