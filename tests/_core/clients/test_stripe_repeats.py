@@ -1,5 +1,7 @@
 """Danger: a run never ends because Stripe repeats an error for its key, or a new key pays twice."""
 
+# ruff: noqa: PLW0108 - a task is no effect, and each declaration needs a function of its own
+
 from __future__ import annotations
 
 import asyncio
@@ -23,6 +25,7 @@ from support.stripe_server import StripeServer, stripe_server
 from support.terminal import Terminal
 
 from effectlog import (
+    Destination,
     EffectConflict,
     EffectFailed,
     EffectLog,
@@ -77,13 +80,13 @@ def as_task(function: Callable[..., Any], **options: Any) -> Any:
 
 
 def paying(function: Callable[[], Any] = transfer, **options: Any) -> Any:
-    pay = as_effect(lambda: function(), **options)  # noqa: PLW0108 - each effect needs a function of its own
-    return as_task(lambda: pay())  # noqa: PLW0108 - no effect
+    pay = as_effect(lambda: function(), **options)
+    return as_task(lambda: pay())
 
 
 def checkout(**options: Any) -> Any:
-    pay = as_effect(lambda card: transfer(card), **options)  # noqa: PLW0108
-    return as_task(lambda card: pay(card), ignore="card")  # noqa: PLW0108
+    pay = as_effect(lambda card: transfer(card), **options)
+    return as_task(lambda card: pay(card), ignore="card")
 
 
 def failure(task: Callable[..., Any], *arguments: Any) -> BaseException:
@@ -105,7 +108,7 @@ def keys(server: StripeServer) -> str:
 
 def record(log: EffectLog) -> Any:
     (run,) = log.sync.list_runs()
-    return log.sync.get_run(run.id).record().effects[0]
+    return next(one for one in log.sync.get_run(run.id).record().effects if one.key == "pay")
 
 
 # --- A repeated 400 -----------------------------------------------------------------------------------------
@@ -127,7 +130,7 @@ def test_a_workers_default_retries_reach_the_new_key(server: StripeServer, log: 
         return transfer()
 
     pay = as_effect(once_empty)
-    task = as_task(lambda: pay(), retry=Retry(delay=0))  # noqa: PLW0108
+    task = as_task(lambda: pay(), retry=Retry(delay=0))
     with log.sync.worker(tasks=[task]):
         assert log.sync.enqueue(task).result() == "re_1"
     assert keys(server) == "aab"
@@ -223,26 +226,57 @@ def test_a_400_keeps_its_key_until_an_open_request_is_resolved(server: StripeSer
     assert (task(), keys(server)) == ("re_1", "aaaab")
 
 
-@allows("another-way")
-@pytest.mark.parametrize("tries", [1, 2], ids=["before the repeat", "after the repeat"])
-def test_no_new_key_pays_beside_a_fallback(tries: int, server: StripeServer, log: EffectLog) -> None:
-    """The task's own error makes the next attempt send the transfer again."""
-    cheques = []
-    pay = as_effect(lambda: transfer(), retry=Retry(tries, delay=0))  # noqa: PLW0108
+def with_fallback(pay: Callable[[], Any], cheques: list[int]) -> Any:
+    """Return a task whose own error makes the next attempt send the transfer again."""
     by_cheque = as_effect(lambda: cheques.append(1), key="cheque", destination=None, in_doubt="hold")
 
     def pay_somehow() -> None:
         try:
             pay()
-        except stripe.InvalidRequestError:
+        except stripe.StripeError:
             by_cheque()
         raise OSError("the shop's database is down")
 
-    server.fails, task = 400, as_task(pay_somehow)
+    return as_task(pay_somehow)
+
+
+@allows("another-way")
+@pytest.mark.parametrize("tries", [1, 2], ids=["before the repeat", "after the repeat"])
+def test_no_new_key_pays_beside_a_fallback(tries: int, server: StripeServer, log: EffectLog) -> None:
+    server.fails, cheques = 400, []
+    task = with_fallback(as_effect(lambda: transfer(), retry=Retry(tries, delay=0)), cheques)
     failure(task)
     server.fails = None
     fails(task, 3)
     assert (keys(server), len(server.applied), cheques) == ("a" * 4 * tries, 0, [1])
+
+
+@allows("another-way")
+def test_a_fallback_takes_back_no_key_that_was_sent(server: StripeServer, log: EffectLog) -> None:
+    def pay() -> str:
+        server.fails, server.loses = (None, len(server.keys) == 2) if server.keys else (400, 0)
+        return transfer()
+
+    fails(with_fallback(as_effect(pay, retry=Retry(3, delay=0)), []), 2)
+    assert (keys(server), len(server.applied)) == ("aabb", 1)
+
+
+@allows("another-way")
+def test_a_fallback_takes_back_no_key_that_a_person_has_given(server: StripeServer, log: EffectLog) -> None:
+    server.fails, task = 500, with_fallback(as_effect(lambda: transfer()), [])
+    failure(task)
+    log.sync.resolve(operation_id=record(log).operation_id, answer=NotApplied(new_operation=True), by="ann")
+    failure(task)
+    assert keys(server) == "ab"
+
+
+@allows("another-way")
+def test_a_fallback_takes_back_no_key_that_a_contract_demands(server: StripeServer, log: EffectLog) -> None:
+    bank = Destination("bank", failure_rule="new_key", settle=0)
+    pay = as_effect(lambda: transfer(**request_options()), destination=bank, not_applied=stripe.StripeError)
+    server.fails = 400
+    fails(with_fallback(pay, []), 2)
+    assert keys(server) == "ab"
 
 
 async def test_a_transfer_beside_finished_ones_follows_the_top_up(
@@ -290,7 +324,7 @@ def test_another_card_follows_a_decline_whose_first_answer_was_lost(
 
 
 def test_the_task_catches_a_repeated_decline_as_final(server: StripeServer, log: EffectLog) -> None:
-    pay = as_effect(lambda: transfer(), retry=Retry(3, delay=0))  # noqa: PLW0108
+    pay = as_effect(lambda: transfer(), retry=Retry(3, delay=0))
 
     def order() -> str:
         try:
@@ -329,7 +363,7 @@ def test_a_repeated_decline_after_a_write_stays_in_doubt(
         transfer(card)
 
     paid = as_effect(pay, **options)
-    task = as_task(lambda card: paid(card), ignore="card")  # noqa: PLW0108
+    task = as_task(lambda card: paid(card), ignore="card")
     failure(task, "empty"), failure(task, "empty")
     assert isinstance(failure(task, "visa"), EffectConflict)
     assert (keys(server), record(log).in_doubt) == ("abab", True)
@@ -393,7 +427,7 @@ def test_no_new_key_is_advised_after_a_write(
 
 @allows("caught-doubt")
 def test_a_task_that_catches_a_repeated_500_is_not_held(server: StripeServer, log: EffectLog) -> None:
-    pay = as_effect(lambda: transfer())  # noqa: PLW0108
+    pay = as_effect(lambda: transfer())
 
     def order() -> str:
         for _ in range(3):
@@ -403,6 +437,27 @@ def test_a_task_that_catches_a_repeated_500_is_not_held(server: StripeServer, lo
 
     server.fails = 500
     assert (as_task(order)(), keys(server), record(log).in_doubt) == ("gave up", "aaa", True)
+
+
+@allows("caught-doubt")
+def test_a_repeated_500_is_not_replayed_as_a_refusal(server: StripeServer, log: EffectLog) -> None:
+    pay = as_effect(lambda: transfer(), retry=Retry(2, delay=0))
+    note = as_effect(lambda: None, key="note", destination=None, in_doubt="resend")
+
+    def order() -> None:
+        with suppress(stripe.APIError):
+            pay()
+        note()
+
+    server.fails = 500
+    as_task(order)()
+    assert (keys(server), record(log).in_doubt, record(log).followed_by) == ("aa", True, None)
+
+
+def test_a_500_of_v2_gets_no_such_advice(server: StripeServer, log: EffectLog, caplog) -> None:
+    server.fails = 500
+    fails(paying(destination=STRIPE_V2.replace(settle=0)), 2)
+    assert "Stripe repeats" not in caplog.text
 
 
 def test_a_repeated_500_frees_no_other_card(server: StripeServer, log: EffectLog) -> None:

@@ -66,6 +66,8 @@ def test_no_combination_of_facts_takes_a_guess_for_proof() -> None:
         if facts.after_write:
             assert outcome not in (Outcome.NOT_APPLIED, Outcome.SET_ASIDE, Outcome.KEY_SPENT), facts
             assert not means_not_sent(facts, outcome), facts
+        if facts.after_write and not facts.alone:
+            assert not facts.answers_all, facts
         if facts.replaceable and outcome in (Outcome.FINAL, Outcome.PRESUMED_FINAL):
             assert facts.alone or facts.repeated == 402, facts  # Another card may follow.
             assert not facts.after_write, facts
