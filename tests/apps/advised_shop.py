@@ -30,6 +30,7 @@ from effectlog import (
 
 SECRET = "zq"
 """Is part of every key."""
+UNDOS = {"reserve": "release", "charge": "refund"}
 
 
 class RefusedError(Exception):
@@ -101,7 +102,7 @@ class Shop:
     policy: str = "hold"
     """Also "contract", a resend to a bank that detects it, or "look-up"."""
     retry: str = "quick"
-    """Also "default", "caller", or "ignore" for a task that ignores the card."""
+    """Also "default", "caller", "patient", or "ignore" for a task that ignores the card."""
     has_key: bool = True
     suffix: str = ""
     """Renames the task alone."""
@@ -112,7 +113,10 @@ class Shop:
     """Whether the order is paid through another provider if its inner task fails."""
     approval: str = ""
     on_failure: str = ""
-    """Either "undo", or "refund" by ``on_dead=``."""
+    """Either "undo", "refund" by ``on_dead=``, or "own refund" in the task's handler."""
+    receipts: tuple[str, ...] = ()
+    """Further addresses that get the receipt, from an effect with ``ignore=``."""
+    key_has_address: bool = False
     translates: bool = False
     """Whether the task raises an error of its own from a refusal."""
     has_bug: bool = False
@@ -159,16 +163,21 @@ class Shop:
         }[self.policy]
         if what == self.approval:
             options["approval"] = "Send it for {order}?"
-        if what == "charge" and self.on_failure == "undo":
-            options["undo"] = self.refund()
-        named = {"key": f"{what}:{SECRET}", "name": f"{self.name}.{what}"}
+        if what in UNDOS and self.on_failure == "undo":
+            options["undo"] = self.refund(UNDOS[what])
+        if what == "receipt" and self.receipts:
+            options["ignore"] = ["card"]
+        address = ":{order}" * (what == "receipt" and self.key_has_address)
+        named = {"key": f"{what}:{SECRET}{address}", "name": f"{self.name}.{what}"}
         declare = effect(**named, final=RefusedError, not_applied=DownError, **options)
         return declare(coroutine if self.is_async else function)
 
-    def refund(self):
-        @effect(key=f"refund:{SECRET}", name=f"{self.name}.refund", in_doubt="hold", not_applied=DownError)
+    def refund(self, what: str = "refund"):
+        named = {"key": f"{what}:{SECRET}", "name": f"{self.name}.{what}"}
+
+        @effect(**named, in_doubt="hold", final=RefusedError, not_applied=DownError)
         def refund(charge: str) -> str:
-            return self.send("refund", "")
+            return self.send(what, "")
 
         return refund
 
@@ -178,6 +187,7 @@ class Shop:
         options = {"name": self.name + self.suffix, "aliases": self.aliases}
         options |= {"key": f"{SECRET}:{{order}}"} if self.has_key else {}
         retries = {"quick": {"retry": quick}, "caller": {"retry": "caller"}, "ignore": {"ignore": ["card"]}}
+        retries["patient"] = {"retry": Retry.patient(delay=0.001)}
         options |= retries.get(self.retry, {})
         steps, others = {what: self.effect(what) for what in self.steps.split()}, []
         if self.inner:
@@ -196,6 +206,7 @@ class Shop:
             options["on_dead"] = on_dead
             others.append(on_dead)
         fallback = self.effect("transfer") if self.falls_back else None
+        own_refund = self.refund() if self.on_failure == "own refund" else None
 
         @contextmanager
         def around(what: str):
@@ -204,7 +215,9 @@ class Shop:
             try:
                 with suppress(*[RefusedError] * (what == "receipt" and self.skips_receipt)):
                     yield
-            except RefusedError as error:
+            except (RefusedError, DownError, RunFailed) as error:
+                if own_refund is not None:
+                    own_refund("charge-1")
                 if self.translates:
                     raise ValueError("not paid") from error
                 raise
@@ -218,6 +231,8 @@ class Shop:
                     if fallback is None:
                         raise
                     fallback(order, cents, card)
+            for address in self.receipts:
+                steps["receipt"](address, cents, card)
             return "paid"
 
         async def order_async(order: str, cents: int, card: str) -> str:

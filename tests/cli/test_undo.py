@@ -90,7 +90,7 @@ async def test_show_follows_an_undo_from_its_request_to_its_end(terminal) -> Non
 
         retried = terminal.inside("retry", run_id)
         assert retried.code == 1
-        assert retried.err.endswith("its recorded results no longer hold\n")
+        assert "its recorded results no longer hold. See the run for the next step" in retried.err
         assert "on_dead" not in retried.err
         async with httpx.AsyncClient(transport=httpx.ASGITransport(asgi(log, lambda *_: "ann"))) as desk:
             page = (await desk.get(f"http://localhost/runs/{run_id}")).text

@@ -9,6 +9,7 @@ import asyncio
 import html
 import re
 import shlex
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -51,6 +52,12 @@ class User:
     key: str = ""
     """Replaces the task's own key."""
     approves: bool = True
+    smaller_cart: int = 0
+    """The amount that the customer tries after a decline, if not the same."""
+    still_wants: bool = False
+    """Whether the customer wants an order that was undone."""
+    gives_up: bool = False
+    """Whether the failed orders are over."""
     did: list[str] = field(default_factory=list)
     tasks: list = field(default_factory=list)
     error: str = ""
@@ -136,6 +143,12 @@ class User:
         words, commands = " ".join(message.split()), COMMAND.findall(message)
         if (then := self._in_the_application(words)) is not None:
             return then
+        if closes := [one for one in commands if " cancel RUN " in one]:
+            commands.remove(closes[0])
+            if self.gives_up:
+                return self._close(closes[0])
+        # A user who is offered the retry of many runs takes it.
+        commands.sort(key=lambda one: " retry --state " not in one)
         answers = [one for one in commands if " resolve " in one]
         commands = [one for one in commands if one not in answers]
         if answers and "You may also check" not in words:
@@ -158,6 +171,12 @@ class User:
             return self.enter(f"effectlog runs --store {shlex.quote(self.store)}")
         shown = self.enter(command.replace("YOU", "ann"))
         return re.sub(r"(?m)^(error|reason) .*", "", shown)
+
+    def _close(self, command: str) -> str:
+        for run in self.log.sync.list_runs(state="failed"):
+            self.did.append("close")
+            self.enter(command.replace(" RUN ", f" {run.id} "))
+        return ""
 
     def _on_page(self, banner: str) -> str:
         words = text_of(banner)
@@ -188,14 +207,22 @@ class User:
     def _in_the_application(self, words: str) -> str | None:
         """Do what needs no command. Return None if a command or a button has to follow."""
         says = lambda *phrases: any(phrase in words.lower() for phrase in phrases)  # noqa: E731
-        if says("leave this run as it is") and (self.bank.applied["refund"] or self.bank.applied["transfer"]):
+        if self.gives_up:
+            return None
+        replaced = any(self.bank.applied[what] for what in ("refund", "transfer", "digest"))
+        if says("leave this run as it is") and replaced:
             self.did.append("leave")
             return ""
+        if says("if the work is still wanted") and not self.still_wants:
+            return None if says("see what stays done") else ""
+        self._change_the_code(says)
         if says("fix the cause", "once the cause is gone"):
             self.bank.mend()
             self.shop.has_bug = False
         if says("catch this error") and "for the receipt" in self.latest_error():
             self.shop.skips_receipt = True
+        elif says("reverse it by hand", "undo it by hand"):
+            self.did += ["reverse"] * ("reverse" not in self.did)
         elif says("by hand"):
             self.did.append("by hand")
             return ""
@@ -208,8 +235,8 @@ class User:
             self.did.append("declare")
             return ""
         if says("other values"):
-            self.card = "visa"
-        if says("new key", "another key", "new run"):
+            self.card, self.cents = "visa", self.smaller_cart or self.cents
+        if says("new key", "another key", "new run") or (self.smaller_cart and says("a key of its own")):
             self.key = f"{SECRET}:another"
             self.order += "-again" * says("and for the one that it calls")
             self.did.append("new key")
@@ -218,6 +245,15 @@ class User:
             self.did.append("call")
             return self.call()
         return None
+
+    def _change_the_code(self, says: Callable[..., bool]) -> None:
+        if says('give the task retry="patient"'):
+            self.shop.retry = "patient"
+            self.did.append("patient")
+            self.redeploy()
+        if says("the cause", "its key") and "add the differing values to its key" in self.latest_error():
+            self.shop.key_has_address = True
+            self.redeploy()
 
     def latest_error(self) -> str:
         return " ".join(run.error.message for run in self.log.sync.list_runs() if run.error)

@@ -11,15 +11,22 @@ import logging
 import re
 import subprocess
 import sys
+import time
 import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta
 
 import advised_shop
 import pytest
-from advised_shop import SECRET, Shop, open_bank
-from support.obedient_user import BareShell, User
+from advised_shop import SECRET, Bank, Shop, open_bank
+from support.obedient_user import FIELD, BareShell, User
+from support.polling import eventually_sync
 
-from effectlog import EffectLog, EffectLogWarning, telemetry
+from effectlog import ActionRefused, EffectLog, EffectLogWarning, Retry, durable_task, telemetry
+from effectlog.store.sqlite import SqliteStore
+from effectlog.testing import MovableClock
 
 pytestmark = [pytest.mark.framework, pytest.mark.slow]
 
@@ -49,12 +56,21 @@ def declined(shop: dict, did: str, sent: str, **more) -> Row:
 
 
 PAID, PAID_AT_SECOND = "charge=1/1 receipt=1/1", "charge=2/1 receipt=1/1"
+OWN_REFUND, REFUNDED = {"on_failure": "own refund"}, "charge=1/1 receipt=1/0 refund=1/1"
 TABLE = {
     # Declines
     "sender declined": declined(SENDER, "new key", "charge=2/1"),
     "order declined": declined(ASYNC | CALLER, "new key", PAID_AT_SECOND),
     "declined with ignore": declined(IGNORE, "call", PAID_AT_SECOND),
     "async sender declined with ignore": declined(SENDER | ASYNC | IGNORE, "call", "charge=2/1"),
+    "smaller cart after a decline": Row(
+        IGNORE,
+        {},
+        "new key",
+        PAID_AT_SECOND,
+        user={"card": "expired", "smaller_cart": 999},
+        is_incident=False,
+    ),
     "inner task declined": declined({"inner": "charge"}, "new key", PAID_AT_SECOND),
     "decline translated": declined({"translates": True} | CALLER, "new key", PAID_AT_SECOND),
     "declined under undo": declined({"on_failure": "undo"}, "new key", PAID_AT_SECOND),
@@ -124,6 +140,7 @@ TABLE = {
     ),
     "another card after a payment": Row({}, {}, "", PAID, "two cards", is_incident=False),
     "another card meets a doubt": Row(RESEND | IGNORE, LOST, "resolve, call", PAID, "two cards"),
+    "one key for two receipts": Row({"receipts": ("bob",)}, {}, "by hand", PAID),
     # Runs that are gone
     "repeat of a purged run": Row({}, {}, "", PAID, "purge", is_incident=False),
     "repeat of an erased half-done run": Row(
@@ -133,7 +150,19 @@ TABLE = {
     "no worker": Row({}, {}, "worker", PAID, "enqueue"),
     "renamed after a kill": Row(CONTRACT, LOST, "call", PAID_AT_SECOND, "kill and rename"),
     # Undo and on_dead=
-    "undone": Row({"on_failure": "undo"}, REFUSED, "", "charge=1/1 receipt=1/0 refund=1/1"),
+    "undone": Row({"on_failure": "undo"}, REFUSED, "", REFUNDED, is_incident=False),
+    "undo refused": Row(
+        {"on_failure": "undo", "steps": "reserve charge receipt"},
+        REFUSED | {"refund": "refused"},
+        "reverse, retry, worker",
+        "reserve=1/1 charge=1/1 receipt=1/0 refund=1/0 release=1/1",
+    ),
+    "own refund in an outage": Row(OWN_REFUND, RECEIPT_DOWN, "leave", "charge=1/1 receipt=3/0 refund=1/1"),
+    "own refund with caller": Row(OWN_REFUND | ASYNC | CALLER, RECEIPT_DOWN, "leave", REFUNDED),
+    "own refund after a refusal": Row(OWN_REFUND, REFUSED, "leave", REFUNDED),
+    "own refund after an inner task": Row(
+        OWN_REFUND | {"inner": "receipt"}, RECEIPT_DOWN, "leave", "charge=1/1 receipt=3/0 refund=1/1"
+    ),
     "undo in an outage": Row(
         {"on_failure": "undo"},
         REFUSED | {"refund": "down"},
@@ -207,6 +236,14 @@ def read(user: User, where: str, lines: list[str]) -> str:
     return said or user.command("runs")
 
 
+def deeds_of(user: User) -> str:
+    return ", ".join(one for one in user.did if not one.startswith(("show", "questions")))
+
+
+def sent_to(bank: Bank) -> set[str]:
+    return {f"{what}={count}/{bank.applied[what]}" for what, count in bank.requests.items()}
+
+
 @pytest.fixture
 def store(request: pytest.FixtureRequest, tmp_path) -> str:
     return (
@@ -255,12 +292,8 @@ def test_obeying_does_no_harm_and_leads_to_the_end(row, where, shows_keys, store
 
         user.obey(read(user, where, lines))
 
-        assert ", ".join(
-            one for one in user.did if not one.startswith(("show", "questions"))
-        ) in row.did.split("|")
-        assert {f"{what}={count}/{bank.applied[what]}" for what, count in bank.requests.items()} == {
-            *row.sent.split()
-        }
+        assert deeds_of(user) in row.did.split("|")
+        assert sent_to(bank) == {*row.sent.split()}
         if row.did.endswith(("call", "worker")) and not shop.on_failure:
             assert {run.state for run in log.sync.list_runs()} == {"succeeded"}
     if not shows_keys:
@@ -311,3 +344,164 @@ def test_a_log_line_begins_with_the_cause_and_ends_with_the_exceptions_step(
     assert re.split(r"(?:dead letter|is held|for a decision)\. ", caplog.messages[-1])[1] in error
     assert ("is held for a decision" in caplog.messages[-1]) == (trouble == "lost"), "alerts search for it"
     assert error.startswith(cause) == ("is held" in error)
+
+
+# --- Advice that only one place gives -----------------------------------------------------------------------
+
+
+@contextmanager
+def user_of(tmp_path, shop: dict, trouble: dict, clock: MovableClock | None = None) -> Iterator[User]:
+    store = str(tmp_path / "shop.db")
+    with (
+        open_bank({what: ways.split() for what, ways in trouble.items()}, deduplicates=False) as bank,
+        EffectLog(SqliteStore(store, clock=clock) if clock else store) as log,
+    ):
+        yield User(
+            log, store, tmp_path, Shop(f"advised_{uuid.uuid4().hex[:8]}", bank.server_port, **shop), bank
+        )
+
+
+def doctor(user: User):
+    return BareShell(user.folder).inside("doctor", "--store", user.store)
+
+
+@pytest.mark.parametrize("where", ["api", "command"])
+@pytest.mark.parametrize(
+    ("steps", "did", "sent"),
+    [
+        ("charge receipt", "new key", "charge=2/2 receipt=4/1 refund=1/1"),
+        ("ship charge receipt", "by hand", "ship=1/1 charge=1/1 receipt=3/0 refund=1/1"),
+    ],
+    ids=["all undone", "a parcel stays"],
+)
+def test_the_refused_retry_of_an_undone_run_leads_to_a_safe_step(tmp_path, where, steps, did, sent) -> None:
+    with user_of(tmp_path, {"on_failure": "undo", "steps": steps}, RECEIPT_DOWN) as user:
+        user.still_wants = True
+        user.call()
+        run = user.log.sync.find_run(user.deploy(), f"{SECRET}:A-1")
+        with pytest.raises(ActionRefused) as refused:
+            run.retry()
+        assert refused.value.reason == "its undo has begun, so its recorded results no longer hold"
+        printed = BareShell(tmp_path).inside("retry", run.id, "--store", user.store).err
+
+        user.obey(str(refused.value) if where == "api" else printed)
+
+        assert (deeds_of(user), sent_to(user.bank)) == (did, {*sent.split()})
+
+
+@pytest.mark.parametrize("retry", ["caller", pytest.param("default", marks=pytest.mark.nightly)])
+def test_a_worker_that_gave_up_soon_names_the_policy_that_outlasts_the_outage(
+    tmp_path, caplog, retry
+) -> None:
+    with user_of(tmp_path, {"retry": retry}, {"receipt": "down " * 7 + "ok"}) as user:
+        user.bank.mend = lambda: None  # The outage ends only by itself.
+        begin(user, "worker")
+        (line,) = [line for line in caplog.messages if "is a dead letter" in line]
+
+        user.obey(line)
+
+        assert deeds_of(user) in ("patient, retry, worker", "patient, call")
+        assert sent_to(user.bank) == {"charge=1/1", "receipt=8/1"}
+
+
+@pytest.mark.parametrize(
+    ("shop", "trouble", "how"),
+    [
+        (CALLER, REFUSED, "worker"),
+        (CALLER | {"translates": True}, REFUSED, "worker"),
+        (CALLER | OWN_REFUND, RECEIPT_DOWN, "worker"),
+        (CALLER, RECEIPT_DOWN, "call"),
+        ({}, RECEIPT_DOWN, "worker"),
+    ],
+    ids=["final", "final translated", "refunded", "a caller retries", "a Retry of its own"],
+)
+def test_no_other_failure_advises_patient_retries(tmp_path, caplog, shop, trouble, how) -> None:
+    with user_of(tmp_path, shop, trouble) as user:
+        begin(user, how)
+    assert "is a dead letter" in caplog.text
+    assert 'retry="patient"' not in caplog.text
+
+
+def test_closing_a_decline_in_a_worker_as_doctor_says_makes_doctor_pass(tmp_path) -> None:
+    with user_of(tmp_path, {}, {"charge": "refused"}) as user:
+        user.gives_up = True
+        begin(user, "worker")
+
+        user.obey(doctor(user).out)
+
+        assert (deeds_of(user), sent_to(user.bank), doctor(user).code) == ("close", {"charge=1/0"}, 0)
+
+
+def tick_once(user: User, clock: MovableClock, tasks: list) -> None:
+    """Let an hour pass, and a worker do all that it can for the tick of ``tasks[0]``."""
+    before = len(user.log.sync.list_runs(task=tasks[0]))
+
+    def is_idle() -> bool:
+        ticked = len(user.log.sync.list_runs(task=tasks[0])) > before
+        return ticked and not {"pending", "running"} & {run.state for run in user.log.sync.list_runs()}
+
+    with user.log.sync.worker(tasks=tasks):
+        eventually_sync(user.log.sync.list_schedules)
+        clock.advance(3600)
+        eventually_sync(is_idle)
+
+
+@pytest.mark.usefixtures("own_schedules")
+def test_ticks_whose_work_a_later_tick_has_done_are_retried_only_on_request(tmp_path) -> None:
+    clock = MovableClock(time.time() - 86400)
+    with user_of(tmp_path, {}, {"digest": "down down ok"}, clock) as user:
+        send = user.shop.effect("digest")
+
+        @durable_task(name=user.shop.name, every=timedelta(hours=1), retry=Retry(max_attempts=1))
+        def digest(tick: datetime) -> None:
+            send("everybody", 0, "")
+
+        user.tasks = [digest]
+        for _ in range(3):
+            tick_once(user, clock, user.tasks)
+        report = doctor(user).out
+        assert "retry --state" not in report
+
+        user.obey(report)
+
+        assert (deeds_of(user), sent_to(user.bank)) == ("leave", {"digest=3/1"})
+        assert retry_all_on_the_dashboard(user) == 2
+
+
+def retry_all_on_the_dashboard(user: User) -> int:
+    """Follow the link in the list of failed runs, confirm, and return the number of runs that are pending."""
+    (path,) = re.findall(r'href="(/retry\?[^"]*)"', user.browse("/runs?state=failed"))
+    user.browse(path, dict(FIELD.findall(user.browse(path))))
+    return len(user.log.sync.list_runs(state="pending"))
+
+
+def test_the_dashboards_bulk_retry_takes_a_run_that_has_sent_an_alert(tmp_path) -> None:
+    with user_of(tmp_path, OWN_REFUND | CALLER, RECEIPT_DOWN) as user:
+        user.shop.refund = lambda: Shop.refund(user.shop, "alert")
+        assert "It has applied effect 'alert:zq' since it tried effect 'receipt:zq'" in user.call()
+        assert retry_all_on_the_dashboard(user) == 1
+
+
+@pytest.mark.usefixtures("own_schedules")
+def test_doctor_names_the_loop_that_a_held_order_stops_and_its_cure_pays_the_others(tmp_path) -> None:
+    clock = MovableClock(time.time() - 86400)
+    with user_of(tmp_path, SENDER, LOST, clock) as user:
+        pay, advice = user.deploy(), ""
+
+        @durable_task(name=f"{user.shop.name}.loop", every=timedelta(hours=1))
+        def loop(tick: datetime) -> None:
+            for order in ("A-1", "A-2", "A-3"):
+                if "enqueue each order" in advice:
+                    user.log.sync.enqueue(pay, order, 1999, "visa")
+                else:
+                    pay(order, 1999, "visa")
+
+        tick_once(user, clock, [loop, pay])
+        assert sent_to(user.bank) == {"charge=1/1"}
+        advice = " ".join(doctor(user).out.split())
+        assert f"A held run also stops {user.shop.name}.loop (1 run)" in advice
+
+        tick_once(user, clock, [loop, pay])
+
+        assert sent_to(user.bank) == {"charge=3/3"}
+        assert len(user.log.sync.list_runs(state="held")) == 1

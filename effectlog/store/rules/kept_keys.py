@@ -14,7 +14,7 @@ BLANK = "{}"
 """The stored fingerprints of an erased run's key. Builds of 0.1 take anything but an object for damage."""
 SHARED = "effectlog:shared"
 """The key of a mark of the kind ``doubt``: ``once`` made this run, and its caller has been erased."""
-_TICK = re.compile(r"tick:\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ")
+TICK_KEY = re.compile(r"tick:\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ")
 
 
 class Deleted(NamedTuple):
@@ -32,7 +32,7 @@ class Deleted(NamedTuple):
     def repeatable(self) -> bool:
         """Whether a caller chose the key. Those of ticks, undos and ``on_dead=`` runs never come again."""
         if self.parent_id is None:
-            return not (_TICK.fullmatch(self.key or "") and self.scope.startswith("task:"))
+            return not (TICK_KEY.fullmatch(self.key or "") and self.scope.startswith("task:"))
         return not re.fullmatch(r"\d+|undo", (self.key or "").partition(f"dead:{self.parent_id}:")[2])
 
 

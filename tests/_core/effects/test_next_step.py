@@ -79,7 +79,7 @@ def test_changed_arguments_conflict_unless_a_new_parameter_has_its_default(
     with pytest.raises(EffectConflict) as caught:
         next_step(row(state, fingerprints=stored), call(given, defaults))
     assert sorted(caught.value.parameters) == differs
-    assert "for new runs alone" in str(caught.value)
+    assert "send the first call twice: finish those by hand" in str(caught.value)
     assert caught.value.effect_key == "charge:7"
 
 
