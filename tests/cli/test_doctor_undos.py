@@ -167,3 +167,13 @@ async def test_a_clean_undo_beside_an_incident_is_not_counted_as_a_decline(termi
         await fail(log, plain_outing, 2)
     found = terminal.inside("doctor")
     assert (found.code, "1 failed run undone" in found.out, "decline" in found.out) == (1, True, False)
+
+
+async def test_a_refused_undo_is_no_decline_and_stays_reported_once_its_run_is_closed(terminal) -> None:
+    troubles.update({"car": ["refused"], "undo boat": ["refused"]})
+    async with terminal.log() as log:
+        await fail(log, outing, 1)
+        run = await log.find_run(outing, "1")
+    assert terminal.inside("cancel", run.id, "--state", "failed").code == 0
+    found = terminal.inside("doctor")
+    assert (found.code, "reverse it by hand" in found.out) == (1, True)
