@@ -235,7 +235,25 @@ def test_the_page_lists_each_alert_with_its_severity() -> None:
 
 @pytest.mark.skipif(PROMTOOL is None, reason="needs promtool, which comes with Prometheus")
 def test_each_night_sets_off_its_alert_and_no_other(tmp_path: Path) -> None:
-    (tmp_path / "alerts.yaml").write_text(ALERTS, "utf-8")
+    check_nights(ALERTS, NIGHTS, tmp_path)
+
+
+@pytest.mark.skipif(PROMTOOL is None, reason="needs promtool, which comes with Prometheus")
+def test_the_pages_rule_leaves_out_the_task_with_declines_and_no_other(tmp_path: Path) -> None:
+    (shown,) = re.findall(r"(?s)```yaml\n(.*?)```", read_page("operations/monitoring.md"))
+    rules = yaml.safe_load(ALERTS)
+    (rule,) = [one for one in rules["groups"][0]["rules"] if one["alert"] == "DeadLetters"]
+    rule |= yaml.safe_load(shown)
+    declines = {f'effectlog_runs_failed{{{BY},task="shop.pay"}}': "0x30 1+1x170"}
+    nights = {
+        "declines": (QUIET | declines, 35, set()),
+        "another task too": (but(effectlog_runs_failed="0x30 1x170") | declines, 35, {"DeadLetters"}),
+    }
+    check_nights(yaml.safe_dump(rules), nights, tmp_path)
+
+
+def check_nights(rules: str, expected: dict[str, Any], tmp_path: Path) -> None:
+    (tmp_path / "alerts.yaml").write_text(rules, "utf-8")
     nights = [
         {
             "name": name,
@@ -249,7 +267,7 @@ def test_each_night_sets_off_its_alert_and_no_other(tmp_path: Path) -> None:
                 }
             ],
         }
-        for name, (shown, minute, alerts) in NIGHTS.items()
+        for name, (shown, minute, alerts) in expected.items()
     ]
     wanted = {"rule_files": ["alerts.yaml"], "evaluation_interval": "1m", "tests": nights}
     (tmp_path / "nights.yaml").write_text(yaml.safe_dump(wanted), "utf-8")
