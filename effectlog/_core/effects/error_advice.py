@@ -5,13 +5,14 @@ from __future__ import annotations
 import logging
 import re
 from dataclasses import replace
+from functools import partial
 
 from effectlog._base.caused_by import by_class
 from effectlog._base.error_info import describe
 from effectlog._base.model import ErrorInfo
 from effectlog._base.printable import effect_command
 from effectlog._core.effects.call_state import CallState
-from effectlog._core.effects.error_policy import Facts
+from effectlog._core.effects.error_policy import REFUSALS, Facts, Outcome
 from effectlog._core.keys import shown
 from effectlog.store.from_url import store_flag
 
@@ -33,9 +34,15 @@ _STUCK_ALONE = _STUCK + "If it was applied: {applied}. Only if it has certainly 
 _STUCK_AFTER_WRITE = _STUCK + "A new key would repeat an earlier write, so finish by hand, then: {applied}"
 
 
-def with_cure(state: CallState, error: BaseException, facts: Facts) -> ErrorInfo:
-    """Describe an error that leaves a doubt. If it wraps a ``final=`` error, name ``caused_by`` and warn."""
+def with_advice(state: CallState, error: BaseException, facts: Facts, outcome: Outcome) -> ErrorInfo:
+    """Describe the error. If it leaves a doubt and wraps a ``final=`` error, name ``caused_by`` and warn."""
     info, spec, cause = describe(error), state.spec, error.__cause__
+    if outcome is Outcome.SET_ASIDE:
+        return _with_way_out(state, info, _SET_ASIDE)
+    if outcome is Outcome.STUCK:
+        return _with_way_out(state, info, _STUCK_AFTER_WRITE if facts.after_write else _STUCK_ALONE)
+    if outcome in REFUSALS:
+        return info
     if facts.final:
         return replace(info, message=f"{info.message} ({_NO_PROOF})")
     if not isinstance(error, Exception) or not isinstance(cause, by_class(spec.final)):
@@ -50,23 +57,11 @@ def with_cure(state: CallState, error: BaseException, facts: Facts) -> ErrorInfo
     return replace(info, message=f"{info.message} ({cure})")
 
 
-def set_aside(state: CallState, error: BaseException) -> ErrorInfo:
-    """Log and describe a ``final=`` error that the task won't get, because it follows a lost answer."""
-    return _with_way_out(state, error, _SET_ASIDE)
-
-
-def stuck(state: CallState, error: BaseException, facts: Facts) -> ErrorInfo:
-    """Log and describe a 5xx that Stripe stores under the operation's key."""
-    return _with_way_out(state, error, _STUCK_AFTER_WRITE if facts.after_write else _STUCK_ALONE)
-
-
-def _with_way_out(state: CallState, error: BaseException, advice: str) -> ErrorInfo:
-    """Only the log gets whole commands, because the store's address differs between machines."""
-    info, run_id, key = describe(error), state.attempt.run_id, state.call.key
-    by = f"--by YOU{store_flag(state.attempt.store_name)}"
-    whole = {
-        name: f"'{effect_command('resolve', run_id, key, f'{how} {by}')}'" for name, how in _ANSWERS.items()
-    }
+def _with_way_out(state: CallState, info: ErrorInfo, advice: str) -> ErrorInfo:
+    """Log an error that every resend may get. The record has no whole command, whose store is local."""
+    run_id, key = state.attempt.run_id, state.call.key
+    resolve, store = partial(effect_command, "resolve", run_id, key), store_flag(state.attempt.store_name)
+    whole = {name: f"'{resolve(f'{how} --by YOU{store}')}'" for name, how in _ANSWERS.items()}
     short = {name: f"resolve {how}" for name, how in _ANSWERS.items()}
     line = "effectlog: effect %r of run %s raised %s, and stays in doubt: %s"
     logger.warning(line, key, run_id, info.type, advice.format_map(whole), extra=state.extra)

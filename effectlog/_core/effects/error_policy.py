@@ -3,7 +3,7 @@
 =  =====================  ==============================================================  ==============
 .  the error is           and                                                             outcome
 =  =====================  ==============================================================  ==============
-1  known to the contract  says that the operation exists, is in flight or is another one  as it says
+1  known to the contract  says that the operation exists, is in flight or is another one  its verdict
 2  in ``final=``          follows a lost answer, and may not be about that request        set aside
 3  in ``final=``          follows a lost answer, without a contract that deduplicates     held, or final
 4  in ``final=``          no other values can replace it, or nothing else may be applied  final
@@ -25,6 +25,7 @@ from __future__ import annotations
 
 from enum import Enum, auto
 from http import HTTPStatus
+from typing import Literal
 
 from msgspec import Struct
 
@@ -82,18 +83,12 @@ class Facts(Struct, frozen=True, kw_only=True):
 class Outcome(Enum):
     """What an error proves."""
 
-    EXISTS = auto()
-    """An earlier request was applied."""
-    IN_FLIGHT = auto()
-    """An earlier request is being executed."""
-    KEY_MISUSED = auto()
-    """An earlier request had other parameters, and may have been applied."""
     FINAL = auto()
     """The operation has failed for good."""
     PRESUMED_FINAL = auto()
-    """The same, although no contract says that the error is about the earlier request too."""
+    """It counts as failed for good, although no contract says that the error is about the earlier request."""
     HELD = auto()
-    """A person must decide whether it is."""
+    """A person must decide what became of the earlier request."""
     SET_ASIDE = auto()
     """This request was not applied, but its ``final=`` error doesn't end the doubt about an earlier one."""
     NOT_APPLIED = auto()
@@ -106,17 +101,13 @@ class Outcome(Enum):
     """This request may have been applied."""
 
 
-_BY_VERDICT = {
-    Verdict.APPLIED: Outcome.EXISTS,
-    Verdict.IN_FLIGHT: Outcome.IN_FLIGHT,
-    Verdict.KEY_MISUSED: Outcome.KEY_MISUSED,
-}
+REFUSALS = (Outcome.SET_ASIDE, Outcome.NOT_APPLIED, Outcome.KEY_SPENT)
 
 
-def decide(facts: Facts) -> Outcome:  # noqa: PLR0911 - one for each row
+def decide(facts: Facts) -> Outcome | Literal[Verdict.APPLIED, Verdict.IN_FLIGHT, Verdict.KEY_MISUSED]:  # noqa: PLR0911
     """Return the outcome that the table gives."""
-    if facts.verdict in _BY_VERDICT:
-        return _BY_VERDICT[facts.verdict]
+    if facts.verdict in (Verdict.APPLIED, Verdict.IN_FLIGHT, Verdict.KEY_MISUSED):
+        return facts.verdict
     if facts.final and facts.after_lost and facts.turned_away:
         return Outcome.IN_DOUBT if facts.after_write else Outcome.SET_ASIDE
     if facts.final and facts.after_lost and not facts.deduplicates:
@@ -139,6 +130,4 @@ def means_not_sent(facts: Facts, outcome: Outcome) -> bool:
     """Whether the task may take the error for "not sent", which says nothing about an earlier request."""
     if facts.by_stripe == "declined":
         return False  # Stripe repeats a decline for its key, so it is the earlier request's answer too.
-    if outcome in (Outcome.SET_ASIDE, Outcome.NOT_APPLIED, Outcome.KEY_SPENT):
-        return True
-    return facts.unconnected and not facts.after_write
+    return outcome in REFUSALS or (facts.unconnected and not facts.after_write)

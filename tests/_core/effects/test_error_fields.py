@@ -26,7 +26,7 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog._core.effects.after_error import without_advice
+from effectlog._core.effects.error_advice import without_advice
 from effectlog.codec import JsonCodec
 
 

@@ -14,9 +14,9 @@ from effectlog._core.effects.error_policy import Facts, Outcome, decide, means_n
 RESENT = {"alone": False, "after_lost": True}
 REPEATED_400 = {"by_stripe": "refused", "repeated": 400}
 ROWS = {
-    "1 exists": (Facts(verdict=Verdict.APPLIED, final=True), Outcome.EXISTS),
-    "1 in flight": (Facts(verdict=Verdict.IN_FLIGHT, final=True), Outcome.IN_FLIGHT),
-    "1 another one": (Facts(verdict=Verdict.KEY_MISUSED, final=True), Outcome.KEY_MISUSED),
+    "1 exists": (Facts(verdict=Verdict.APPLIED, final=True), Verdict.APPLIED),
+    "1 in flight": (Facts(verdict=Verdict.IN_FLIGHT, final=True), Verdict.IN_FLIGHT),
+    "1 another one": (Facts(verdict=Verdict.KEY_MISUSED, final=True), Verdict.KEY_MISUSED),
     "2": (Facts(final=True, turned_away=True, deduplicates=True, **RESENT), Outcome.SET_ASIDE),
     "2 after a write": (Facts(final=True, turned_away=True, after_write=True, **RESENT), Outcome.IN_DOUBT),
     "2 needs a lost answer": (Facts(final=True, turned_away=True), Outcome.FINAL),
@@ -43,7 +43,7 @@ ROWS = {
 
 
 @pytest.mark.parametrize(("facts", "outcome"), ROWS.values(), ids=ROWS)
-def test_each_row_of_the_table_gives_its_outcome(facts: Facts, outcome: Outcome) -> None:
+def test_each_row_of_the_table_gives_its_outcome(facts: Facts, outcome: Outcome | Verdict) -> None:
     assert decide(facts) is outcome
 
 
