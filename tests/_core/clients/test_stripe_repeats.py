@@ -25,6 +25,7 @@ from support.stripe_server import StripeServer, stripe_server
 from support.terminal import Terminal
 
 from effectlog import (
+    Applied,
     Destination,
     EffectConflict,
     EffectFailed,
@@ -466,6 +467,22 @@ def test_a_repeated_500_frees_no_other_card(server: StripeServer, log: EffectLog
         failure(task, "visa")
     assert isinstance(failure(task, "amex"), EffectConflict)
     assert keys(server) == "aaa"
+
+
+@pytest.mark.parametrize(("settle", "payments"), [(0, 2), (300, 1)])
+def test_a_look_up_that_changes_the_key_waits_for_a_late_payment(
+    settle: int, payments: int, server: StripeServer, log: EffectLog
+) -> None:
+    def find() -> Applied | NotApplied:
+        if server.applied:
+            return Applied("late")
+        server.fails, server.applied[server.keys[0]] = None, ("", b"")  # It lands just after the search.
+        return NotApplied(new_operation=True)
+
+    server.fails = 500
+    pay = as_effect(lambda: transfer(), destination=STRIPE.replace(settle=settle), in_doubt=find)
+    as_task(lambda: pay(), retry=Retry(delay=0))()
+    assert len(server.applied) == payments
 
 
 # --- A program of 0.5, on both builds -----------------------------------------------------------------------

@@ -55,7 +55,7 @@ def warehouse() -> Iterator[Warehouse]:
         thread.join()
 
 
-def shop(warehouse: Warehouse, money: list[str], **options: Any) -> Any:
+def shop(warehouse: Warehouse, money: list[str], *, returns: bool = False, **options: Any) -> Any:
     name = uuid.uuid4().hex
 
     @effect(key="refund", name=f"{name}.refund", in_doubt="hold")
@@ -72,13 +72,17 @@ def shop(warehouse: Warehouse, money: list[str], **options: Any) -> Any:
         try:
             httpx.post(url, headers={"Idempotency-Key": operation_id()}, verify=False).raise_for_status()
         except httpx.HTTPStatusError as error:
+            if returns:
+                return "out of stock"
             raise OutOfStock("no such parcel") from error
         return "shipped"
 
     @durable_task(key="one", name=name, **{"retry": Retry(3, delay=0), "on_failure": "undo"} | options)
     def order() -> str:
         charge()
-        return ship()
+        if (answer := ship()) == "out of stock":
+            refund()
+        return answer
 
     return order
 
@@ -126,3 +130,26 @@ def test_a_slow_shipment_finishes_without_a_person_or_a_refund(warehouse: Wareho
     with Terminal(tmp_path).log():
         assert shop(warehouse, money)() == "shipped"
     assert (money, len(warehouse.keys)) == (["charge"], 3)
+
+
+def test_the_next_409_after_not_applied_is_final(
+    warehouse: Warehouse, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    terminal, warehouse.answers = Terminal(tmp_path), [LOST, 409]
+    order = shop(warehouse, [], retry="caller", on_failure=None)
+    with terminal.log():
+        for _ in range(2):
+            with pytest.raises(httpx.RemoteProtocolError):
+                order()
+        assert terminal.inside(*logged_answers(caplog)[1]).code == 0
+        for _ in range(2):
+            with pytest.raises(OutOfStock):
+                order()
+    assert len(warehouse.keys) == 3
+
+
+def test_a_returned_refusal_is_refunded_without_a_person(warehouse: Warehouse, tmp_path: Path) -> None:
+    money, warehouse.answers = [], [LOST, 409]
+    with Terminal(tmp_path).log():
+        assert shop(warehouse, money, returns=True)() == "out of stock"
+    assert (money, len(warehouse.keys)) == (["charge", "refund"], 2)
