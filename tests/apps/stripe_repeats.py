@@ -1,11 +1,12 @@
 """A shop that pays through Stripe's SDK, written for 0.5: ``stripe_repeats.py STORE URL TASK [CARD]``."""
 
+import os
 import sys
 from contextlib import suppress
 
 import stripe
 
-from effectlog import EffectLog, durable_task, effect, operation_id
+from effectlog import EffectLog, current_attempt, durable_task, effect, operation_id
 from effectlog.destinations import STRIPE
 
 store, stripe.api_base, name, *card = sys.argv[1:]
@@ -15,7 +16,11 @@ CONTRACT = STRIPE.replace(settle=0)
 
 @effect(key="pay", name="repeats.pay", destination=CONTRACT)
 def pay(card: str) -> str:
-    return stripe.Charge.create(amount=5, source=card).id
+    try:
+        return stripe.Charge.create(amount=5, source=card).id
+    finally:
+        if card == "killed" and current_attempt().number == 1:
+            os.kill(os.getpid(), 9)
 
 
 @effect(key="pay", name="repeats.book", destination=CONTRACT)

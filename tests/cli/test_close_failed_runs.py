@@ -214,12 +214,12 @@ async def test_a_filter_names_what_may_have_been_applied_and_a_key_closes_it(the
     assert "1 effect in doubt" in there.inside("doctor").out
 
 
-async def test_skipped_runs_are_logged_and_do_not_use_up_the_limit(log, caplog) -> None:
+async def test_skipped_runs_are_logged_and_count_towards_the_limit(log, caplog) -> None:
     declined = [await failed(log, order, "ship") for order in range(3)]
     charged = [await failed(log, order, "charge", "ship") for order in range(3, 6)]
     caplog.clear()
     assert await log.cancel_runs(state="failed", limit=0) == []
-    assert await log.cancel_runs(state="failed", limit=2) == [declined[2], declined[1]]
+    assert await log.cancel_runs(state="failed", limit=5) == [declined[2], declined[1]]
     assert [line.run_id for line in caplog.records] == charged[::-1]
     assert all(line.run_id in line.getMessage() for line in caplog.records)
 
@@ -241,9 +241,17 @@ def test_the_sync_api_closes_runs_in_a_store_of_the_users_own(there) -> None:
         (("enqueue payment", "enqueue parcel"), "succeeded", 1),
         (("charge", "enqueue parcel"), "succeeded", 0),
         (("call payment", "call parcel"), "failed", 0),
-        (("try parcel", "wait"), "waiting", 0),
+        (("try parcel", "wait"), "waiting", 1),
+        (("enqueue parcel", "wait"), "waiting", 0),
     ],
-    ids=["a decline", "a batch", "a charged parent", "a half-done parent", "an unfinished parent"],
+    ids=[
+        "a decline",
+        "a batch",
+        "a charged parent",
+        "a half-done parent",
+        "it has the error",
+        "it may want it",
+    ],
 )
 async def test_a_filter_leaves_the_failed_step_of_an_open_order(log, steps, state, closed) -> None:
     async with log.worker():
@@ -251,6 +259,22 @@ async def test_a_filter_leaves_the_failed_step_of_an_open_order(log, steps, stat
         await eventually(lambda: log.list_runs(task=parcel, state="failed"), bool)
         await reached(parent, state)
     assert len(await log.cancel_runs(state="failed")) == closed
+
+
+async def test_not_even_its_id_or_button_closes_a_run_whose_parent_may_want_its_error(
+    there, log, browser
+) -> None:
+    async with log.worker():
+        parent = await log.enqueue(sell, 1, "charge", "enqueue parcel", "wait")
+        (child,) = await eventually(lambda: log.list_runs(task=parcel, state="failed"), bool)
+        await reached(parent, "waiting")
+        refusal = there.inside("cancel", child.id, "--state", "failed")
+        assert (refusal.code, f"its parent {parent.id} has not ended" in refusal.err) == (1, True)
+        pressed = await browser.post(f"/runs/{child.id}/cancel?state=failed", data={"seen": "failed 1"})
+        assert (pressed.status_code, "has not ended" in pressed.text) == (409, True)
+        await parent.send("go", None, by="ann")
+        await parent.result(timeout=30)
+    assert there.inside("cancel", child.id, "--state", "failed").code == 0
 
 
 async def test_a_filter_leaves_a_failed_refund(log) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from dataclasses import replace
 from functools import partial
@@ -11,12 +10,11 @@ from effectlog._base.caused_by import by_class
 from effectlog._base.error_info import describe
 from effectlog._base.model import ErrorInfo
 from effectlog._base.printable import effect_command
+from effectlog._base.user_warnings import logger
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.error_policy import REFUSALS, Facts, Outcome
 from effectlog._core.keys import shown
 from effectlog.store.from_url import store_flag
-
-logger = logging.getLogger("effectlog")
 
 _ADVICE, _REPEATS = "final= ", "Stripe repeats this error"
 """How each piece of advice begins that follows the text of a doubt's error, in brackets."""
@@ -29,9 +27,11 @@ _SET_ASIDE = (
     f"{_ADVICE}is no proof here, because an earlier request got no answer, and may still be executing. Wait "
     "some minutes, then check at the destination. If it was applied: {applied}. If not: {absent}"
 )
-_STUCK = f"{_REPEATS} for every resend, and may yet finish the request. Check at Stripe. "
-_STUCK_ALONE = _STUCK + "If it was applied: {applied}. Only if it has certainly failed: {anew}"
-_STUCK_AFTER_WRITE = _STUCK + "A new key would repeat an earlier write, so finish by hand, then: {applied}"
+_STUCK = (
+    f"{_REPEATS} for every resend, and may yet finish the request. Check at Stripe. If it was applied, or "
+    "you have finished the effect by hand: {applied}"
+)
+_OR_ANEW = ". Only if it has certainly failed, and the effect has applied nothing else: {anew}"
 
 
 def with_advice(state: CallState, error: BaseException, facts: Facts, outcome: Outcome) -> ErrorInfo:
@@ -40,7 +40,8 @@ def with_advice(state: CallState, error: BaseException, facts: Facts, outcome: O
     if outcome is Outcome.SET_ASIDE:
         return _with_way_out(state, info, _SET_ASIDE)
     if outcome is Outcome.STUCK:
-        return _with_way_out(state, info, _STUCK_AFTER_WRITE if facts.after_write else _STUCK_ALONE)
+        wrote = facts.after_write or facts.other_writes  # A new key would repeat that write.
+        return _with_way_out(state, info, _STUCK if wrote else _STUCK + _OR_ANEW)
     if outcome in REFUSALS:
         return info
     if facts.final:

@@ -61,6 +61,8 @@ class Facts(Struct, frozen=True, kw_only=True):
     """Whether an earlier request without an outcome may have reached the destination."""
     after_write: bool = False
     """Whether this call of the function may have applied another write to Stripe."""
+    other_writes: bool = False
+    """Whether the earlier call that left the doubt may have made more than one write."""
     id_is_read: bool = False
     """Whether the function has read the operation id, by which a ledger may go."""
     later_step: bool = False
@@ -77,18 +79,17 @@ class Facts(Struct, frozen=True, kw_only=True):
     @property
     def answers_all(self) -> bool:
         """Whether the error is the outcome of every open request."""
-        return self.alone or (self.by_stripe == "declined" and self.repeated == HTTPStatus.PAYMENT_REQUIRED)
+        same_decline = self.by_stripe == "declined" and self.repeated == HTTPStatus.PAYMENT_REQUIRED
+        return self.alone or (same_decline and not self.other_writes)
 
 
 class Outcome(Enum):
-    """What an error proves."""
+    """The outcomes of the table."""
 
     FINAL = auto()
-    """The operation has failed for good."""
     PRESUMED_FINAL = auto()
     """It counts as failed for good, although no contract says that the error is about the earlier request."""
     HELD = auto()
-    """A person must decide what became of the earlier request."""
     SET_ASIDE = auto()
     """This request was not applied, but its ``final=`` error doesn't end the doubt about an earlier one."""
     NOT_APPLIED = auto()
@@ -98,7 +99,6 @@ class Outcome(Enum):
     STUCK = auto()
     """The first request may be applied, even later, and no resend will show whether it is."""
     IN_DOUBT = auto()
-    """This request may have been applied."""
 
 
 REFUSALS = (Outcome.SET_ASIDE, Outcome.NOT_APPLIED, Outcome.KEY_SPENT)

@@ -112,6 +112,14 @@ def record(log: EffectLog) -> Any:
     return next(one for one in log.sync.get_run(run.id).record().effects if one.key == "pay")
 
 
+def shop(server: StripeServer, folder: Path, call: str) -> subprocess.CompletedProcess[str]:
+    """Call a task of ``apps/stripe_repeats.py`` in a process of its own, such as "0.5 checkout visa"."""
+    build, *arguments = call.split()
+    command = [sys.executable, ROOT / "tests/apps/stripe_repeats.py", "runs.db", server.url, *arguments]
+    environment = environment_of(SEVENTH) if build == "0.5" else os.environ
+    return subprocess.run(command, env=environment, cwd=folder, capture_output=True, text=True, check=False)
+
+
 # --- A repeated 400 -----------------------------------------------------------------------------------------
 
 
@@ -227,14 +235,16 @@ def test_a_400_keeps_its_key_until_an_open_request_is_resolved(server: StripeSer
     assert (task(), keys(server)) == ("re_1", "aaaab")
 
 
-def with_fallback(pay: Callable[[], Any], cheques: list[int]) -> Any:
+def with_fallback(
+    pay: Callable[[], Any], cheques: list[int], caught: type[Exception] = stripe.StripeError
+) -> Any:
     """Return a task whose own error makes the next attempt send the transfer again."""
     by_cheque = as_effect(lambda: cheques.append(1), key="cheque", destination=None, in_doubt="hold")
 
     def pay_somehow() -> None:
         try:
             pay()
-        except stripe.StripeError:
+        except caught:
             by_cheque()
         raise OSError("the shop's database is down")
 
@@ -250,6 +260,20 @@ def test_no_new_key_pays_beside_a_fallback(tries: int, server: StripeServer, log
     server.fails = None
     fails(task, 3)
     assert (keys(server), len(server.applied), cheques) == ("a" * 4 * tries, 0, [1])
+
+
+@allows("another-way")
+def test_an_earlier_decision_lets_no_new_key_pay_beside_a_fallback(
+    server: StripeServer, log: EffectLog
+) -> None:
+    server.fails, server.loses, cheques = 400, 1, []
+    task = with_fallback(as_effect(lambda: transfer(), in_doubt="hold"), cheques, stripe.InvalidRequestError)
+    failure(task)
+    log.sync.resolve(operation_id=record(log).operation_id, answer=NotApplied(), by="ann")
+    server.fails = None
+    fails(task, 2)
+    assert (keys(server), len(server.applied), cheques) == ("aaa", 0, [1])
+    assert "by ann before" in record(log).evidence
 
 
 @allows("another-way")
@@ -370,6 +394,54 @@ def test_a_repeated_decline_after_a_write_stays_in_doubt(
     assert (keys(server), record(log).in_doubt) == ("abab", True)
 
 
+@pytest.mark.parametrize("status", [402, 500])
+def test_a_write_that_the_resend_skips_is_not_forgotten(
+    status: int, server: StripeServer, log: EffectLog
+) -> None:
+    def pay(card: str) -> None:
+        if not server.applied:
+            stripe.Charge.create(amount=1, source="store credit")
+        server.fails = status
+        transfer(card)
+
+    paid = as_effect(pay)
+    task = as_task(lambda card: paid(card), ignore="card")
+    failure(task, "empty"), failure(task, "empty")
+    assert "--new-operation" not in record(log).error.message
+    assert isinstance(failure(task, "visa"), EffectConflict)
+    assert (keys(server), record(log).in_doubt) == ("abb", True)
+
+
+def test_a_repeated_decline_of_one_card_says_nothing_of_the_next(
+    server: StripeServer, log: EffectLog
+) -> None:
+    saved = ["empty", "visa"]
+
+    def pay(day: str) -> None:
+        for card in saved[:-1]:
+            with suppress(stripe.CardError):
+                transfer(card)
+        server.loses = len(saved) - 1
+        transfer(saved[-1])
+
+    paid = as_effect(pay)
+    server.refusals, task = [402], as_task(lambda day: paid(day), ignore="day")
+    failure(task, "monday")
+    saved.remove("visa")  # It has paid, but its answer was lost.
+    failure(task, "monday")
+    assert isinstance(failure(task, "tuesday"), EffectConflict)
+    assert (keys(server), len(server.applied)) == ("aba", 1)
+
+
+@pytest.mark.slow
+def test_a_repeated_decline_is_final_after_a_kill(server: StripeServer, tmp_path: Path) -> None:
+    server.fails = 402
+    assert shop(server, tmp_path, "now checkout killed").returncode != 0
+    assert shop(server, tmp_path, "now checkout killed").stdout == "CardError\n"
+    server.fails = None
+    assert (shop(server, tmp_path, "now checkout visa").stdout, keys(server)) == ("re_1\n", "aab")
+
+
 # --- A repeated 500 -----------------------------------------------------------------------------------------
 
 
@@ -397,7 +469,7 @@ def test_either_logged_answer_ends_a_stored_500(
             assert "call the task again" not in said
     assert "effect 'pay' raised" in caplog.messages[-1]
     shown = " ".join(terminal.inside("doubts").out.split())
-    assert "Only if it has certainly failed: resolve --not-applied --new-operation" in shown
+    assert "and the effect has applied nothing else: resolve --not-applied --new-operation" in shown
     assert terminal.inside(*logged_answers(caplog)[answer]).code == 0
     assert (task(), keys(server)) == (result, sent)
 
@@ -504,7 +576,8 @@ DOWN, DECLINED, EMPTY = "APIConnectionError", "CardError", "InvalidRequestError"
             f"0.5 checkout x: {DOWN}, 0.5 checkout x: {DECLINED}, 0.5 checkout y: EffectConflict",
             "aa",
         ),
-        (402, 1, f"0.5 checkout x: {DOWN}, now checkout x: {DECLINED}, 0.5 checkout y: re_1", "aab"),
+        (402, 1, f"now checkout x: {DOWN}, now checkout x: {DECLINED}, 0.5 checkout y: re_1", "aab"),
+        (402, 1, f"0.5 checkout x: {DOWN}, now checkout x: {DECLINED}, now checkout y: EffectConflict", "aa"),
         (500, 0, "0.5 catches: gave up", "aaa"),
         (500, 0, "now catches: gave up", "aaa"),
         (500, 0, "0.5 plain: APIError, now plain: APIError, 0.5 plain: APIError", "aaa"),
@@ -515,15 +588,7 @@ def test_what_a_released_program_notices(
 ) -> None:
     server.fails, server.loses = error, lost
     for call, expected in (one.split(": ") for one in calls.split(", ")):
-        build, *arguments = call.split()
-        done = subprocess.run(
-            [sys.executable, ROOT / "tests/apps/stripe_repeats.py", "runs.db", server.url, *arguments],
-            env=environment_of(SEVENTH) if build == "0.5" else os.environ,
-            cwd=tmp_path,
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        done = shop(server, tmp_path, call)
         assert done.stdout == f"{expected}\n", (call, done.stderr)
         server.fails = None
     assert keys(server) == sent

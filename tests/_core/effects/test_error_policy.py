@@ -30,6 +30,10 @@ ROWS = {
     "5 not after a doubt": (Facts(by_stripe="declined", **RESENT), Outcome.NOT_APPLIED),
     "5 not if declared": (Facts(by_stripe="declined", not_applied=True), Outcome.NOT_APPLIED),
     "5 repeated": (Facts(by_stripe="declined", repeated=402, **RESENT), Outcome.FINAL),
+    "5 not after other writes": (
+        Facts(by_stripe="declined", repeated=402, other_writes=True, **RESENT),
+        Outcome.NOT_APPLIED,
+    ),
     "6": (Facts(**REPEATED_400), Outcome.KEY_SPENT),
     "6 not after a doubt": (Facts(**REPEATED_400, alone=False), Outcome.NOT_APPLIED),
     "6 not for a ledger": (Facts(**REPEATED_400, id_is_read=True), Outcome.NOT_APPLIED),

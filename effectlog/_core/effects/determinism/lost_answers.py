@@ -20,6 +20,8 @@ from effectlog.store.rows import MarkRow
 
 _LOST = "lost"
 """The mark ``lost/EFFECT_KEY`` has the effect's first error that left a request unanswered."""
+_ONE_WRITE = "one write"
+"""That mark's ``by``, if the call of the function that raised the error had made no other write."""
 _UNSENT = "unsent"
 """The mark ``unsent/N/EFFECT_KEY`` says that after N requests, only undeclared refusals cause the doubt."""
 
@@ -32,7 +34,14 @@ def follows_lost_answer(state: CallState) -> bool:
     return _mark(state, f"{_UNSENT}/{effect.requests - 1}") is None
 
 
-def for_caller(state: CallState, error: BaseException, *, refused: bool, after_lost: bool) -> BaseException:
+def follows_other_writes(state: CallState) -> bool:
+    """Whether the call that left the doubt may have made several writes. A resend may skip some of them."""
+    return (mark := _mark(state, _LOST)) is not None and mark.by != _ONE_WRITE
+
+
+def for_caller(
+    state: CallState, error: BaseException, *, refused: bool, after_lost: bool, writes: int
+) -> BaseException:
     """Return what the caller gets for this error, whose outcome has been submitted."""
     effect = state.effect
     if effect is None or not effect.unsettled or state.spec.transactional:
@@ -44,7 +53,8 @@ def for_caller(state: CallState, error: BaseException, *, refused: bool, after_l
     # Under the other policies, only a rejected divergence makes use of an earlier error.
     if isinstance(error, Exception) and (not state.binds or state.attempt.task.holds_divergence):
         with suppress(CodecUnavailable):
-            _keep(state, f"{_UNSENT}/{effect.requests}" if refused else _LOST, error)
+            name = f"{_UNSENT}/{effect.requests}" if refused else _LOST
+            _keep(state, name, error, _ONE_WRITE if writes == 1 and not refused else None)
     return error
 
 
@@ -78,7 +88,7 @@ def _mark(state: CallState, name: str) -> MarkRow | None:
     return state.attempt.marks.rows.get((MarkKind.DOUBT, f"{name}/{state.call.key}"))
 
 
-def _keep(state: CallState, name: str, error: Exception) -> None:
+def _keep(state: CallState, name: str, error: Exception, by: str | None) -> None:
     attempt = state.attempt
     if _mark(state, name) is None and not attempt.lost:
         # Past the limit on copies, only safe resends go on. Each would store the same refusal again, all day.
@@ -86,5 +96,5 @@ def _keep(state: CallState, name: str, error: Exception) -> None:
         repeats = name != _LOST and attempt.task.is_patient and unanswered > len(state.spec.copies_after) + 1
         value = None if repeats else encoded(state, error)
         mark = attempt.run_id, MarkKind.DOUBT, f"{name}/{state.call.key}", value
-        attempt.marks.learn(MarkRow(*mark, 0.0))
-        post_mark(attempt, c.Mark(*mark, fence=attempt.fence))
+        attempt.marks.learn(MarkRow(*mark, 0.0, by=by))
+        post_mark(attempt, c.Mark(*mark, by=by, fence=attempt.fence))

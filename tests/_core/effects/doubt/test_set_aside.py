@@ -103,6 +103,7 @@ def test_the_logged_answer_refunds_an_order_that_is_out_of_stock(
         log.sync.enqueue(order)
         eventually_sync(lambda: any("is held" in line for line in caplog.messages))
         assert (money, len(warehouse.keys)) == (["charge"], 3)
+        assert re.search(r"'ship' raised \S*OutOfStock and is in doubt.* Check at the", caplog.messages[-1])
         shown = " ".join(terminal.inside("doubts").out.split())
         assert re.search(r"OutOfStock: no such parcel .* Wait some minutes.* resolve --not-applied", shown)
         assert terminal.inside(*logged_answers(caplog)[1]).code == 0
