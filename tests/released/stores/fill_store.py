@@ -160,7 +160,7 @@ def enqueue_all(log: SyncLog) -> None:
     for order in QUESTIONS:
         runs.enqueue(log, app.asks, order, 11)
     for task, orders in {
-        app.fails: ("failed", "retried"),
+        app.fails: ("failed", "retried", "closed"),
         app.buy_and_wire: ("held", "held-applied", "held-not", "held-anew"),
         app.waits_for_an_answer: ("answered", "answered-last", "unanswered", "answered-wrongly"),
         app.waits_within: ("within", "too-late"),
@@ -227,6 +227,8 @@ def leave_the_rest(log: SyncLog) -> None:
     log.approve(runs["approved-last"].id, "payout:approved-last", by="Ada")
     log.reject(runs["rejected-last"].id, "payout:rejected-last", by="Ada", reason="zu teuer")
     runs["retried"].retry()
+    runs.reach("failed", "closed")
+    log.cancel_runs(state="failed", idempotency_key="closed")
     log.pause(app.paused_one)
     runs.enqueue(log, app.buy, "fresh", 12)
     runs.enqueue(log, app.buy, "delayed", 13, at=datetime(2046, 1, 1, tzinfo=UTC))

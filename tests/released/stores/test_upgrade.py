@@ -56,6 +56,7 @@ ENDS = {
     "held-anew": "['ch_held-anew', 'wired held-anew']",
     "failed": "'mended failed'",
     "retried": "'mended retried'",
+    "closed": "'mended closed'",
     "unsealed": "['ch_unsealed', 8, Line(name='Lampe', cents=3, colour=<Colour.RED: 'rot'>)]",
     "answered-last": "['ch_answered-last', 13, Line(name='Lampe', cents=3, colour=<Colour.RED: 'rot'>)]",
     "too-late": "['too late', None]",
