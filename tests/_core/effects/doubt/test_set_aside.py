@@ -10,8 +10,9 @@ from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, Request, build_opener
 
-import httpx
 import pytest
 from support.polling import eventually_sync
 from support.terminal import Terminal
@@ -70,8 +71,10 @@ def shop(warehouse: Warehouse, money: list[str], *, returns: bool = False, **opt
     def ship() -> str:
         url = f"http://127.0.0.1:{warehouse.server_port}"
         try:
-            httpx.post(url, headers={"Idempotency-Key": operation_id()}, verify=False).raise_for_status()
-        except httpx.HTTPStatusError as error:
+            request = Request(url, headers={"Idempotency-Key": operation_id()}, method="POST")
+            build_opener(ProxyHandler({})).open(request).close()
+        except HTTPError as error:
+            error.close()
             if returns:
                 return "out of stock"
             raise OutOfStock("no such parcel") from error
@@ -118,7 +121,7 @@ def test_the_logged_answer_finishes_an_order_that_was_shipped(
     order = shop(warehouse, money, retry="caller", on_failure=None)
     with terminal.log():
         for _ in range(2):
-            with pytest.raises(httpx.RemoteProtocolError) as raised:
+            with pytest.raises(ConnectionResetError) as raised:
                 order()
             assert isinstance(raised.value, RunFailed)
         assert terminal.inside(*logged_answers(caplog)[0]).code == 0
@@ -140,7 +143,7 @@ def test_the_next_409_after_not_applied_is_final(
     order = shop(warehouse, [], retry="caller", on_failure=None)
     with terminal.log():
         for _ in range(2):
-            with pytest.raises(httpx.RemoteProtocolError):
+            with pytest.raises(ConnectionResetError):
                 order()
         assert terminal.inside(*logged_answers(caplog)[1]).code == 0
         for _ in range(2):
