@@ -342,9 +342,32 @@ async def test_the_button_closes_a_failed_run_after_a_warning(log, browser) -> N
     assert f'href="{link}"' in (await browser.get(f"/runs/{run_id}")).text
     form = (await browser.get(link)).text
     assert "another card" in form
-    assert "already sent" in form
+    assert "closing it undoes none of them" in form
     assert (await browser.post(link, data={"seen": "failed 1"})).status_code == 303
     assert (await record(log, run_id)).state == "cancelled"
+
+
+@pytest.mark.parametrize("reaction", ["on_dead", "its parent"])
+async def test_the_bulk_retry_still_leaves_out_a_closed_run_that_another_has_reacted_to(
+    there, log, browser, reaction
+) -> None:
+    refused["ship"] = ConnectionError
+    async with log.worker():
+        if reaction == "on_dead":
+            closed = await failed(log, 1, task=handled)
+            (handler,) = await log.list_runs(parent_id=closed)
+            await reached(await log.get_run(handler.id), "succeeded")
+        else:
+            await log.run(sell, 1, "try parcel", "charge")
+            (closed,) = [run.id for run in await log.list_runs(task=parcel)]
+        plain = await failed(log, 2, "ship")
+    assert there.inside("cancel", closed, plain, "--state", "failed").code == 0
+    assert there.inside("doctor").code == 0
+    await browser.post("/retry?state=cancelled", data={"counted_at": "9e9"})
+    assert [(await record(log, one)).state for one in (closed, plain)] == ["cancelled", "pending"]
+    assert "leave this run as it is" in " ".join(there.inside("show", closed).out.split())
+    await browser.post("/retry?state=cancelled", data={"counted_at": "9e9", "sure": "yes"})
+    assert (await record(log, closed)).state == "pending"
 
 
 async def test_a_stale_page_neither_closes_a_run_nor_cancels_a_retried_one(log, browser) -> None:

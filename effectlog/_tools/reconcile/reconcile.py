@@ -234,7 +234,7 @@ def _known(effect: EffectRow, which: DoubtFilter) -> Known:
         _scope(effect, which),
         effect.operation_id,
         effect.finished_at if _completed_normally(effect) else None,
-        (*_earlier_ids(effect), *undone),
+        tuple(dict.fromkeys([*_earlier_ids(effect), *undone])),
     )
 
 

@@ -151,6 +151,18 @@ def test_each_call_makes_one_request_while_the_balance_is_empty(server: StripeSe
     assert keys(server) == "aabbc"
 
 
+def test_reconcile_names_a_payment_under_a_spent_key_once(
+    server: StripeServer, log: EffectLog, terminal: Terminal
+) -> None:
+    server.fails = 400
+    fails(paying(), 2)
+    export = terminal.folder / "export.csv"
+    export.write_text(f"key\n{server.keys[0]}\n")
+    options = ("--destination", "stripe", "--csv", str(export), "--id-column", "key", "--any-status")
+    plan = terminal.inside("reconcile", *options, "--by", "ann").out
+    assert "line 2, and it is recorded as not done" in plan
+
+
 def test_a_fresh_400_keeps_the_key_of_a_payment_that_a_backup_lacks(
     server: StripeServer, tmp_path: Path
 ) -> None:
