@@ -43,8 +43,11 @@ async def test_the_first_button_is_the_needed_one_in_the_banner(log, desk, call,
     client = desk(extra_actions=["erase"])
     banner, _, rest = (await client.get(path)).text.partition("</div>")
     assert re.findall(r'class="act[^>]*>(\w+)', banner.partition('class="banner')[2]) == [action]
-    (destructive,) = re.findall(r'class="(?:act danger|quiet)" href="([^"]+)', rest)
-    assert 'class="main danger"' in (await client.get(destructive)).text
+    destructive = re.findall(r'class="(?:act danger|quiet)" href="([^"]+)', rest)
+    expected = ["cancel?state=failed", "erase"] if action == "Retry" else ["cancel"]
+    assert destructive == [f"{path}/{one}" for one in expected]
+    for link in destructive:
+        assert 'class="main danger"' in (await client.get(link)).text
     assert 'class="act"' not in (await desk(lambda _, right, __: right == "look").get(path)).text
 
 
