@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from pathlib import Path
@@ -26,8 +26,9 @@ from support.allowed_warnings import take_unraised
 from support.cards import lending
 from support.earlier import let_pass
 from support.own_log import log
+from support.own_stripe import server
 from support.released_builds import FOURTH, ROOT, environment_of
-from support.stripe_server import StripeServer, stripe_server
+from support.stripe_server import StripeServer
 
 from effectlog import (
     EffectConflict,
@@ -45,23 +46,11 @@ from effectlog.clients.httpx import EffectKeyTransport
 from effectlog.clients.stripe import request_options
 from effectlog.destinations import STRIPE, STRIPE_V2
 
-__all__ = ["log"]
+__all__ = ["log", "server"]
 # The oldest SDK passes its body to httpx in a deprecated way.
 pytestmark = pytest.mark.filterwarnings("ignore:Use 'content=:DeprecationWarning")
 CONTRACT = STRIPE.replace(settle=0)
 DEFAULT_RETRIES = stripe.max_network_retries
-
-
-@pytest.fixture
-def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[StripeServer]:
-    http = stripe.HTTPXClient(allow_sync_methods=True)
-    with stripe_server() as serving:
-        settings = {"api_key": "sk_test_x", "api_base": serving.url, "max_network_retries": 0}
-        for name, value in (settings | {"default_http_client": http}).items():
-            monkeypatch.setattr(stripe, name, value)
-        monkeypatch.setattr(stripe.HTTPClient, "_sleep_time_seconds", lambda *_: 0)
-        yield serving
-    http.close()
 
 
 class PaymentError(Exception):

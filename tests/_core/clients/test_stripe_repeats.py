@@ -20,8 +20,9 @@ from typing import Any
 import pytest
 import stripe
 from support.allowed_warnings import allows
+from support.own_stripe import server
 from support.released_builds import ROOT, SEVENTH, environment_of
-from support.stripe_server import StripeServer, stripe_server
+from support.stripe_server import StripeServer
 from support.terminal import Terminal
 
 from effectlog import (
@@ -41,20 +42,9 @@ from effectlog import (
 from effectlog.clients.stripe import request_options
 from effectlog.destinations import STRIPE, STRIPE_V2
 
+__all__ = ["server"]
 pytestmark = pytest.mark.filterwarnings("ignore:Use 'content=:DeprecationWarning")  # From the oldest SDK.
 CONTRACT = STRIPE.replace(settle=0)
-
-
-@pytest.fixture
-def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[StripeServer]:
-    http = stripe.HTTPXClient(allow_sync_methods=True)
-    with stripe_server() as serving:
-        settings = {"api_key": "sk_test_x", "api_base": serving.url, "max_network_retries": 0}
-        for name, value in (settings | {"default_http_client": http}).items():
-            monkeypatch.setattr(stripe, name, value)
-        monkeypatch.setattr(stripe.HTTPClient, "_sleep_time_seconds", lambda *_: 0)
-        yield serving
-    http.close()
 
 
 @pytest.fixture
