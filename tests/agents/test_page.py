@@ -36,7 +36,7 @@ def test_the_crash_goes_as_the_page_says(framework, tmp_path):
     assert list(surprises(section.replace("python ", "python -W error "), tmp_path)) == []
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")  # A worker may return to this module, and a task is declared only once.
 def budget(tmp_path_factory):
     path = tmp_path_factory.mktemp("budget") / "budget_of_the_page.py"
     path.write_text(program("OverBudget"))
