@@ -277,6 +277,9 @@ def test_it_passes_as_it_was(commit: str, tmp_path: Path) -> None:
     if commit in (SECOND, THIRD, SIXTH):
         with (tmp_path / "tests" / "conftest.py").open("a", encoding="utf-8") as conftest:
             conftest.write(AS_BLIND_AS_THEN)
-    failed = failed_tests(tmp_path, ["-n2", "-m", quick, left_open, f"--basetemp={tmp_path}/base", *changed])
+    by_file = ["-n2", "--dist=loadfile"]  # An earlier module's fixture may not bear being set up twice.
+    failed = failed_tests(
+        tmp_path, [*by_file, "-m", quick, left_open, f"--basetemp={tmp_path}/base", *changed]
+    )
     names = {name.rpartition("::")[2].partition("[")[0] for name in failed}
     assert names == set(DIFFERENT[commit])
