@@ -20,7 +20,9 @@ from urllib.parse import urlsplit
 import django
 
 HERE = Path(__file__).parent
-PAGE = (HERE.parents[1] / "docs/guides/django.md").read_text(encoding="utf-8")
+GUIDES = HERE.parents[1] / "docs/guides"
+PAGE = "".join((GUIDES / name).read_text(encoding="utf-8") for name in ("django_mail.md", "django.md"))
+"""Both guides, in the order in which a reader follows them."""
 OVERRIDES = """
 import json, os
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
