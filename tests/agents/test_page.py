@@ -17,6 +17,15 @@ from effectlog.testing import crash_matrix
 
 PAGE = read_page("guides/agents.md")
 IBAN = "DE02120300000000202051"
+RESOLVED = """
+```console
+$ effectlog resolve --store helpdesk.db --key ticket:1 refund:a --applied-text refunded --by me
+refund:a: applied; run … is pending
+…
+$ python helpdesk.py
+{"refund":"refunded"}
+```
+"""
 
 
 def program(word):
@@ -29,7 +38,7 @@ def program(word):
 def test_the_crash_goes_as_the_page_says(framework, tmp_path):
     pytest.importorskip(framework)
     (tmp_path / "helpdesk.py").write_text(program(f"effectlog.agents.{framework}"))
-    section = PAGE.partition("\n## Crash it\n")[2].partition("\n## ")[0]
+    section = PAGE.partition("\n## Crash it\n")[2].partition("\n## ")[0] + RESOLVED
     if framework == "langchain":  # Its model repeats the bare result.
         section = section.replace('{"refund":"refunded"}', "refunded")
     assert "$ CRASH=1 python " in section
