@@ -17,10 +17,9 @@ from django import test
 from django.db import connection, transaction
 from django.http import HttpResponse
 from django.urls import path
-from shop.checkout import check_out
 from shop.models import Order
 
-from effectlog import ConfigurationError, EffectLogWarning, durable_task, effect
+from effectlog import ConfigurationError, EffectLogWarning, durable_task, effect, operation_id
 from effectlog.django import get_log
 from effectlog.django.testing import temporary_log
 
@@ -97,6 +96,19 @@ class Base:
         with self.assertRaisesRegex(ConfigurationError, text), transaction.atomic():
             call()
         assert (SENT, len(get_log().sync.list_runs())) == ([], before)
+
+
+@durable_task(key="order:{order_id}", retry="caller")
+@effect(key="charge")
+def charge_order(order_id, cents):
+    return f"ch_{operation_id()}"
+
+
+@transaction.atomic
+def check_out(order_id):
+    order = Order.objects.select_for_update().get(pk=order_id)
+    order.charge_id = charge_order(order.pk, order.cents)
+    order.save(update_fields=["charge_id"])
 
 
 class Admitted(Base):

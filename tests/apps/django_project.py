@@ -54,7 +54,8 @@ def build(folder: Path) -> Path:
         file.write(f"import django\n{OVERRIDES}")
     files = {"more_tasks": "more", "checks": "test_more", "keyed_tasks": "keyed", "plain_calls": "plain"}
     files |= {name: name for name in ("scenarios", "once_in_atomic", "own_tests", "backend_checks")}
-    files["charge_in_atomic"] = "charge_in_atomic"
+    files |= {"charge_in_atomic": "charge_in_atomic", "pytest_order": "test_order"}
+    files["ten_minutes"] = "ten_minutes"
     for source, name in files.items():
         shutil.copy(HERE / f"django_{source}.py", folder / "shop" / f"{name}.py")
     return folder

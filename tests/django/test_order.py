@@ -21,6 +21,7 @@ def shop(project: Project) -> Project:
     project.settings["TASKS"] = {
         "default": {**BACKEND, "QUEUES": ["default", "mail"]},
         "plain": BACKEND,
+        "patient": BACKEND,  # The guide's task names it.
         "urgent": {**BACKEND, "OPTIONS": {"priority": 9}},
         "tenants": {**BACKEND, "QUEUES": [], "OPTIONS": TENANTS},
     }
