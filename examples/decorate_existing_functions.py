@@ -2,6 +2,9 @@
 
 The first process dies inside the charge, after the bank has taken the money. This bank has no idempotency
 keys, so the next call holds the run until a person has checked. The card is charged once.
+
+Something must repeat the call, such as cron or Celery. If nothing does, declare ``retry="patient"``, enqueue
+the task, and run a worker.
 """
 
 import os

@@ -2,6 +2,9 @@
 
 The job starts three times: with the server down, with a mistyped address and a lost answer, and after both
 are fixed. Each customer gets one mail. The server is local, and delivers nothing.
+
+The job's next start, as by cron, is the only retry. It also tries a refused mail again, because a 550 may
+mean a used-up quota.
 """
 
 import smtplib
@@ -14,14 +17,14 @@ from typing import Any
 from aiosmtpd.controller import Controller
 
 from effectlog import Applied, EffectLog, RunFailed, RunHeld, durable_task, effect
-from effectlog.clients.failures import NOT_SENT, REFUSED_SMTP
+from effectlog.clients.failures import NOT_SENT
 from effectlog.clients.smtp import stamp
 from effectlog.destinations import SMTP
 
 
 # Ignoring `to` lets a corrected address follow a refusal. SMTP can't recognise a repeat, so a doubt is held.
 @durable_task(key="receipt:{order}", ignore=["to"])
-@effect(key="mail", destination=SMTP, in_doubt="hold", not_applied=NOT_SENT, final=REFUSED_SMTP)
+@effect(key="mail", destination=SMTP, in_doubt="hold", not_applied=NOT_SENT)
 def send_receipt(order: str, to: str) -> None:
     message = EmailMessage()
     message["From"], message["To"], message["Subject"] = "shop@example.com", to, f"Receipt for {order}"

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 PAGE = read_page("guides/cron.md")
 SCRIPT, INVOICES = code_blocks(PAGE, "py")
-(RESOLVE,) = re.findall(r"^\$ (effectlog resolve .*)$", PAGE, re.MULTILINE)
+(RESOLVE,) = re.findall(r"`(effectlog resolve .*)`", PAGE)
 (CRON_COMMAND,) = re.findall(r"^30 2 \* \* \* (.*)$", PAGE, re.MULTILINE)
 SOON = 30.0
 QUIET = (0, "")
@@ -152,6 +152,21 @@ def test_a_failed_run_is_reported_and_the_next_start_resumes_it(machine: Machine
     assert machine.mails(machine.yesterday) == machine.mails(machine.today) == ["ann", "bob", "cy"]
     with EffectLog(machine.folder / "nightly.db") as log:
         assert log.sync.list_runs() == []
+
+
+def test_a_mail_whose_outage_the_loop_catches_is_not_tried_again(machine: Machine) -> None:
+    machine.edit(
+        "    with open(",
+        "    if customer == os.environ.get('DOWN'):\n        raise ConnectionRefusedError\n    with open(",
+    )
+    machine.edit(
+        "        mail(customer, day)\n",
+        "        with suppress(ConnectionRefusedError):\n            mail(customer, day)\n",
+    )
+    machine.edit("import logging,", "from contextlib import suppress\nimport logging,")
+    for down in "bob", "":
+        assert machine.shell(f"DOWN={down} .venv/bin/python nightly.py 2025-03-01")[0] == 0
+    assert machine.mails("2025-03-01") == ["ann", "cy"]
 
 
 PAY_INVOICE = """

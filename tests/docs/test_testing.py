@@ -84,8 +84,10 @@ BOTH_LOGS = """
 from shop import app, log, welcome
 
 def test_both_logs(effect_log):
-    assert app.test_client().post("/users/ann").text == welcome("ann")
-    assert len(effect_log.sync.list_runs()) == 1
+    app.test_client().post("/users/ann")
+    enqueued = effect_log.sync.list_runs()
+    assert welcome("ann") == "from shop@example.com to ann"  # Only the application's log has the context.
+    assert len(enqueued) == len(effect_log.sync.list_runs()) == 1
 """
 FLASK = """
 import sqlite3
