@@ -25,6 +25,8 @@ PAPERS = [README, *sorted(DOCS.rglob("*.md")), ROOT / "effectlog" / "llms.txt"]
 TEXTS = {paper: paper.read_text(encoding="utf-8") for paper in PAPERS}
 NEEDS_A_RELEASE = ROOT / "docs" / "operations/upgrading.md"  # test_upgrading.py follows it.
 NEEDS_A_SERVER = ROOT / "docs" / "operations/postgresql.md"  # test_postgresql.py follows it.
+NEEDS_A_BROWSER = ROOT / "docs" / "guides/stripe.md"  # test_stripe.py follows it.
+FOLLOWED_ELSEWHERE = (NEEDS_A_SERVER, NEEDS_A_RELEASE, NEEDS_A_BROWSER)
 BLOCKS = [
     pytest.param(code, output_after(code, text), id=f"{paper.name}:{line}")
     for paper, text in TEXTS.items()
@@ -51,7 +53,7 @@ def test_a_snippet_runs_and_prints_what_its_page_shows(code: str, shown: str, tm
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     "page",
-    [page for page in PAGES if "```console" in TEXTS[page] and page not in (NEEDS_A_SERVER, NEEDS_A_RELEASE)],
+    [page for page in PAGES if "```console" in TEXTS[page] and page not in FOLLOWED_ELSEWHERE],
     ids=lambda page: page.name,
 )
 def test_a_reader_who_follows_a_page_sees_what_it_shows(page: Path, tmp_path: Path) -> None:
@@ -127,11 +129,12 @@ def test_lines_can_be_read_in_an_editor() -> None:
     assert [line for line in prose if len(line) > 110] == []
 
 
-def test_the_first_example_sends_nothing_the_second_time(tmp_path: Path) -> None:
+def test_the_first_example_resumes_after_its_kill_and_then_sends_nothing(tmp_path: Path) -> None:
     ((_, code),) = snippets(TEXTS[README])
-    first, second = run_snippet(code, tmp_path), run_snippet(code, tmp_path)
-    assert first.stdout.startswith("receipt for A-42 pi_")
-    assert (second.returncode, second.stdout) == (0, "")
+    (steps,) = code_blocks(TEXTS[README].replace(".venv/bin/python", "python"), "console")
+    page = f"```py\n# billing.py\n{code}```\n```console\n{steps}$ python billing.py\n```\n"
+    assert "Killed" in steps
+    assert list(surprises(page, tmp_path)) == []
 
 
 START = ROOT / "docs" / "concepts.md"

@@ -1,170 +1,194 @@
-"""What the Stripe guide and the page on providers advise beside the commands that ``test_pages`` follows."""
+"""The pages on Stripe can be followed in a browser, and the strict stand-in accepts each request in the manual."""
 
 from __future__ import annotations
 
+import ast
 import re
+import shlex
+import shutil
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from support.manual import read_page, saved_files
+import stripe
+from local_stripe import Refusal
+from payment_stripe import NotPaid, pay
+from playwright.sync_api import sync_playwright
+from support import ROOT, strict_stripe
+from support.manual import DOCS, read_page, saved_files
 from support.reader import surprises
+from support.snippets import code_blocks, run_snippet
+from support.terminal import Terminal
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+from effectlog import EffectConflict, EffectLog, RunHeld, durable_task, effect
+from effectlog.clients.stripe import request_options
+from effectlog.destinations import STRIPE
 
-PAGE = read_page("guides/stripe.md")
-SAVED = [*saved_files(PAGE).values(), saved_files(read_page("operations/backups.md"))["block.py"]]
-FILES = "".join(f"```py\n{code}```\n" for code in SAVED)
-START = """
-```console
-$ export EFFECTLOG_STORE=shop.db
-$ python /path/to/effectlog/examples/local_providers.py 8000 8025 &
-listening
-"""
-
-
-def follow(steps: str, folder: Path) -> None:
-    if found := list(surprises(f"{FILES}{START}{steps.lstrip()}```\n", folder)):
-        pytest.fail("\n".join(found), pytrace=False)
+network = strict_stripe.network
+CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
+QUIET = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-gpu"]
+SHOP = (ROOT / "examples/stripe_shop.py").read_text(encoding="utf-8")
+CHARGE = "POST /v1/payment_intents"
 
 
-def test_after_an_outage_of_the_mail_server_only_the_receipt_is_sent(tmp_path: Path) -> None:
-    steps = """
-$ sed -i.bak s/8025/8026/ checkout.py; for n in 1 2; do python checkout.py A-$n pm_visa monday; done
-stripe: charged pm_visa
-unfinished
-stripe: charged pm_visa
-unfinished
-$ mv checkout.py.bak checkout.py; python checkout.py A-1 pm_visa monday
-mail: accepted ann@example.com
-paid by pi_1
-$ python checkout.py A-2 pm_visa tuesday 2> warnings.txt; grep -c other-try warnings.txt
-mail: accepted ann@example.com
-paid by pi_2
-1
-"""
-    follow(steps, tmp_path)
+@pytest.mark.slow
+@pytest.mark.browser
+@pytest.mark.timeout(300)
+@pytest.mark.skipif(CHROMIUM is None, reason="no Chromium here")
+def test_a_reader_pays_in_a_browser_and_the_order_survives_an_outage_and_a_kill(tmp_path: Path) -> None:
+    visited = []
+    with sync_playwright() as playwright:
+        tab = playwright.chromium.launch(executable_path=CHROMIUM, args=QUIET).new_page()
+
+        def act(prose: str) -> None:
+            (address,) = re.findall(r"<(http://127\.0\.0\.1.*?)>", prose)
+            tab.goto(address)
+            for button in re.findall(r"(?<!\*)\*(\w[\w\s]*)\*", prose):
+                tab.get_by_role("button", name=" ".join(button.split())).click()
+            tab.wait_for_url(address.removesuffix("/checkout"))
+            visited.append(tab.url.rpartition("/")[2])
+            assert '"state"' in tab.content()
+
+        if found := list(surprises(read_page("guides/stripe.md"), tmp_path, act)):
+            pytest.fail("\n".join(found), pytrace=False)
+    assert visited == ["A-1", "X-1", "A-2"]
+    with EffectLog(tmp_path / "shop.db") as log:
+        ends = {run.idempotency_key: run.result for run in log.sync.list_runs(task="fulfil")}
+    assert ends == {"A-1": "paid", "X-1": "refunded", "A-2": "paid"}
 
 
-def test_a_corrected_address_after_a_decline_gets_the_only_receipt(tmp_path: Path) -> None:
-    steps = """
-$ python checkout.py A-1 pm_empty monday typo@example.com; python checkout.py A-1 pm_visa monday
-stripe: declined
-declined
-stripe: charged pm_visa
-mail: accepted ann@example.com
-paid by pi_1
-"""
-    follow(steps, tmp_path)
+@pytest.mark.parametrize("page", ["guides/stripe.md", "guides/saved_cards.md"])
+def test_the_code_that_a_page_explains_is_the_shops(page: str) -> None:
+    excerpts = [block for block in code_blocks(read_page(page), "py") if not block.startswith("# test_")]
+    functions = [function.strip() for block in excerpts for function in block.split("\n\n")]
+    assert len(functions) >= 3
+    assert [function for function in functions if f"\n{function}\n\n" not in SHOP] == []
 
 
-def test_a_kill_that_is_repeated_with_another_day_charges_nothing_and_can_be_resolved(tmp_path: Path) -> None:
-    steps = """
-$ CRASH=1 python checkout.py A-1 pm_visa monday
-stripe: charged pm_visa
-Killed
-$ python checkout.py A-1 pm_visa tuesday
-an earlier payment is being checked
-$ effectlog resolve --key order:A-1 charge --applied-text pi_1 --by ann
-…
-$ python checkout.py A-1 pm_visa monday
-mail: accepted ann@example.com
-paid by pi_1
-"""
-    follow(steps, tmp_path)
+# Every other request to Stripe that a reader can copy.
+
+REQUEST = re.compile(r"\b(?:stripe\.[A-Z]\w+|stripe\.checkout\.\w+|\w+\.v1\.[\w.]+)\.[a-z_]+\(")
 
 
-def test_the_periodic_job_finishes_a_killed_click_and_charges_no_replaced_card(tmp_path: Path) -> None:
-    steps = """
-$ CRASH=1 python orders.py A-1 pm_visa monday
-stripe: charged pm_visa
-Killed
-$ python orders.py A-1 pm_visa tuesday
-an earlier payment is being checked
-$ sed -i.bak s/8000/8001/ checkout.py; python orders.py A-2 pm_old monday; python orders.py A-2 pm_new monday
-unfinished
-unfinished
-$ mv checkout.py.bak checkout.py; python orders.py; python orders.py
-stripe: repeats its answer
-mail: accepted ann@example.com
-paid by pi_1
-stripe: charged pm_new
-mail: accepted ann@example.com
-paid by pi_2
-"""
-    follow(steps, tmp_path)
+def test_each_request_to_stripe_stands_where_a_test_sends_it() -> None:
+    papers = [ROOT / "README.md", ROOT / "effectlog/llms.txt", *DOCS.rglob("*.md")]
+    texts = {path: path.read_text(encoding="utf-8") for path in [*papers, *(ROOT / "examples").rglob("*.py")]}
+    found = {
+        path.name: count
+        for path, text in texts.items()
+        if (count := sum("signature" not in call for call in REQUEST.findall(text)))
+    }
+    of_the_shop = {"stripe_shop.py": 6, "stripe.md": 1, "saved_cards.md": 3}
+    assert found == of_the_shop | {"payment_stripe.py": 2, "providers.md": 1, "clients.md": 2}
 
 
-def test_a_cancelled_order_stops_no_other_in_the_periodic_job(tmp_path: Path) -> None:
-    steps = """
-$ python orders.py A-1 pm_flaky monday; python orders.py A-2 pm_flaky monday
-…
-$ effectlog retry --key order:A-1; effectlog cancel --key order:A-1
-…
-$ python orders.py
-A-1 needs a person: …
-stripe: repeats its answer
-mail: accepted ann@example.com
-paid by pi_2
-"""
-    follow(steps, tmp_path)
-
-
-def test_another_card_follows_a_lost_decline_without_a_person(tmp_path: Path) -> None:
-    steps = """
-$ python orders.py A-6 pm_flaky_empty monday; python orders.py; python orders.py A-6 pm_visa monday
-stripe: declined
-unfinished
-stripe: repeats its answer
-declined
-stripe: charged pm_visa
-mail: accepted ann@example.com
-paid by pi_1
-"""
-    follow(steps, tmp_path)
-
-
-def test_another_card_follows_a_stored_500_once_a_person_has_resolved_it(tmp_path: Path) -> None:
-    (resolve,) = re.findall(r"(?m)^effectlog resolve .*", PAGE)
-    steps = f"""
-$ python orders.py A-6 pm_broken monday; python orders.py; python orders.py A-6 pm_visa monday
-stripe: internal error
-unfinished
-stripe: repeats its answer
-unfinished
-an earlier payment is being checked
-$ effectlog doctor > /dev/null 2>&1 || echo reported
-reported
-$ {resolve} > /dev/null 2>&1; python orders.py A-6 pm_visa monday
-stripe: charged pm_visa
-mail: accepted ann@example.com
-paid by pi_1
-"""
-    follow(steps, tmp_path)
-
-
-def test_an_order_that_is_blocked_after_a_restore_charges_nothing(tmp_path: Path) -> None:
-    follow("$ python block.py; python checkout.py A-1 pm_visa monday\npaid before the restore\n", tmp_path)
-
-
-def test_a_changed_request_after_a_stored_400_is_held_until_it_gets_a_new_operation(tmp_path: Path) -> None:
-    (advice,) = re.findall(
-        r"`(effectlog\s+resolve[^`]*--new-operation[^`]*)`", read_page("reference/providers.md")
+def test_the_refund_of_the_providers_page_is_accepted_once(network, effect_log) -> None:
+    (code,) = (
+        block for block in code_blocks(read_page("reference/providers.md"), "python") if "Refund" in block
     )
-    resolve = " ".join(advice.split()).replace("KEY EFFECT", "order:A-1 charge")
-    steps = f"""
-$ python checkout.py A-1 pm_unknown monday
-stripe: no such card
-declined
-$ sed -i.bak 's/payment_method=card/payment_method="pm_visa"/' checkout.py
-$ python checkout.py A-1 pm_unknown monday
-stripe: this key was used with other parameters
-unfinished
-$ {resolve.replace(" --new-operation", "")} > /dev/null 2>&1; python checkout.py A-1 pm_unknown monday
-stripe: this key was used with other parameters
-unfinished
-$ {resolve} > /dev/null 2>&1; python checkout.py A-1 pm_unknown monday
-stripe: charged pm_visa
-mail: accepted ann@example.com
-paid by pi_1
-"""
-    follow(steps, tmp_path)
+    exec(code, names := {"__name__": __name__})
+    paid = pay("A-1", 1999, "cus_ann", "pm_ann")
+    task = durable_task(name="the page's refund", key="{intent}", retry="caller")(names["refund"])
+    network.spoil("POST /v1/refunds", "lost")
+    with pytest.raises(stripe.APIConnectionError):
+        task(paid)
+    assert (task(paid), network.provider.refunded) == ("re_1", [paid])
+
+
+def test_both_calls_of_request_options_docstring_are_accepted(network, effect_log) -> None:
+    (code,) = (
+        block for block in code_blocks(read_page("reference/api/clients.md"), "py") if REQUEST.search(block)
+    )
+    client = stripe.StripeClient(
+        "sk_test_local", base_addresses={"api": network.url}, http_client=stripe.default_http_client
+    )
+    names = {"stripe": stripe, "client": client, "request_options": request_options}
+
+    @durable_task(key="{call}")
+    @effect(key="create", destination=STRIPE)
+    def create(call: str) -> str:
+        return eval(call.replace("…", "1"), names | {"params": {"amount": 1999, "currency": "eur"}}).id
+
+    assert [create(ast.unparse(call)) for call in ast.parse(code).body] == ["pi_1", "pi_2"]
+
+
+# The one-step charge of payment_stripe.py, and what the reference advises for such a task.
+
+
+@pytest.fixture
+def terminal(tmp_path: Path):
+    with (opened := Terminal(tmp_path, str(tmp_path / "shop.db"))).log():
+        yield opened
+
+
+def test_a_card_that_needs_3d_secure_is_declined_and_another_can_follow(network, effect_log) -> None:
+    with pytest.raises(stripe.CardError):
+        pay("A-1", 1999, "cus_ann", "pm_card_authenticationRequired")
+    assert [pay("A-1", 1999, "cus_ann", "pm_ann")] == network.provider.charged
+
+
+@pytest.mark.parametrize("status", ["processing", "requires_action"])
+def test_an_unpaid_intent_is_not_recorded_as_paid_until_it_succeeds(network, effect_log, status: str) -> None:
+    network.provider.charge = lambda intent, _: intent.update(status=status) or intent
+    for _ in range(2):
+        with pytest.raises(NotPaid, match=status):
+            pay("A-1", 1999, "cus_ann", "pm_ann")
+    network.provider.succeed(network.provider.objects["pi_1"])
+    assert (pay("A-1", 1999, "cus_ann", "pm_ann"), network.count(CHARGE)) == ("pi_1", 1)
+
+
+@pytest.mark.parametrize("first", ["pm_ann", "pm_ann_expired"])
+def test_the_click_before_a_conflict_settles_a_lost_answer(network, effect_log, first: str) -> None:
+    network.spoil(CHARGE, "lost")
+    with pytest.raises(stripe.APIConnectionError):
+        pay("A-1", 1999, "cus_ann", first)
+    with pytest.raises(EffectConflict):
+        pay("A-1", 1999, "cus_ann", "pm_card_visa")
+    assert network.count(CHARGE) == 1
+    with suppress(stripe.CardError):
+        pay("A-1", 1999, "cus_ann", first)
+    assert [pay("A-1", 1999, "cus_ann", "pm_card_visa")] == network.provider.charged
+
+
+def test_a_declined_card_is_tried_again_only_with_another_day(network, effect_log) -> None:
+    @durable_task(key="order:{order}", ignore=["day"])
+    @effect(key="charge", destination=STRIPE)
+    def pay_on(order: str, day: str) -> str:
+        saved = {"customer": "cus_bob", "payment_method": "pm_bob", "off_session": True}
+        return stripe.PaymentIntent.create(amount=500, currency="eur", confirm=True, **saved).id
+
+    for _ in range(2):
+        with pytest.raises(stripe.CardError):
+            pay_on("A-1", "monday")
+    assert ([pay_on("A-1", "tuesday")], network.count(CHARGE)) == (network.provider.charged, 2)
+
+
+@pytest.mark.slow
+def test_an_order_that_is_blocked_after_a_restore_charges_nothing(network, tmp_path: Path) -> None:
+    assert run_snippet(saved_files(read_page("operations/backups.md"))["block.py"], tmp_path).returncode == 0
+    with EffectLog(tmp_path / "shop.db"):
+        assert (pay("A-1", 1999, "cus_ann", "pm_ann"), network.requests) == ("paid before the restore", [])
+
+
+def test_a_changed_request_after_a_stored_400_is_held_until_it_gets_a_new_operation(
+    network, terminal, monkeypatch
+) -> None:
+    (advice,) = re.findall(
+        r"`effectlog\s+(resolve[^`]*--new-operation[^`]*)`", read_page("reference/providers.md")
+    )
+    resolve = shlex.split(advice.replace("KEY EFFECT", "order:A-1 charge"))
+    create = stripe.PaymentIntent.create
+
+    def fail(*_: object) -> None:
+        del network.provider.charge
+        raise Refusal("it has failed", executed=True)
+
+    network.provider.charge = fail
+    with pytest.raises(stripe.InvalidRequestError):
+        pay("A-1", 1999, "cus_ann", "pm_ann")
+    monkeypatch.setattr(stripe.PaymentIntent, "create", lambda **terms: create(**terms | {"currency": "usd"}))
+    for words in ([word for word in resolve if word != "--new-operation"], resolve):
+        with pytest.raises(RunHeld):
+            pay("A-1", 1999, "cus_ann", "pm_ann")
+        assert terminal.inside(*words).code == 0
+    assert [pay("A-1", 1999, "cus_ann", "pm_ann")] == network.provider.charged

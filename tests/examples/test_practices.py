@@ -106,10 +106,10 @@ def test_no_effect_waits_for_a_person_after_a_refused_connection(where: str) -> 
 @pytest.mark.parametrize("where", CODE)
 def test_an_example_names_its_keys_and_policies_and_never_sleeps(where: str) -> None:
     tree = ast.parse(CODE[where])
-    for name, option in {"durable_task": "key=", "effect": "in_doubt="}.items():
+    for name, option in {"durable_task": "key=", "effect": "in_doubt=|destination="}.items():
         for function in decorated(tree, name):
             (decorator,) = (one for one in map(ast.unparse, function.decorator_list) if one.startswith(name))
-            assert option in decorator, function.name
+            assert re.search(option, decorator), function.name
     assert not {"time.sleep", "asyncio.sleep"} & names(CODE[where])
 
 

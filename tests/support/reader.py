@@ -16,6 +16,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
 
 from support import ROOT
@@ -106,11 +107,14 @@ def _with_free_ports(page: str) -> str:
     return re.sub(_PORT, lambda port: str(free[port[0]]), page)
 
 
-def surprises(page: str, folder: Path) -> Iterator[str]:
-    """Follow the page, and yield each command that prints something else than the page shows."""
+def surprises(page: str, folder: Path, act: Callable[[str], None] | None = None) -> Iterator[str]:
+    """Follow the page, and yield each command that prints something else than the page shows.
+
+    ``act`` gets the prose before each ``text`` block, and does what it says. The terminal must show the block.
+    """
     page = _with_free_ports(page).replace("/path/to/effectlog", str(ROOT))
     with closing(Shell(folder)) as shell:
-        for language, block in re.findall(r"(?ms)^```(\w+)\n(.*?)^```", page):
+        for prose, language, block in re.findall(r"(?ms)(.*?)^```(\w+)\n(.*?)^```", page):
             if name := re.match(r"# ([\w/]+\.\w+)\n", block):
                 (folder / name[1]).parent.mkdir(parents=True, exist_ok=True)
                 (folder / name[1]).write_text(block, encoding="utf-8")
@@ -119,8 +123,13 @@ def surprises(page: str, folder: Path) -> Iterator[str]:
                 for command, shown in _STEP.findall(block):
                     if not is_shown(output := _typed(shell, command, shown), shown):
                         yield f"$ {command}\n{output}\nbut the page shows:\n{shown}"
+            elif language == "text" and act:
+                act(prose)
+                if not is_shown(output := shell.enter("true", partial(is_shown, shown=block)), block):
+                    yield f"{prose}\n{output}\nbut the page shows:\n{block}"
 
 
 def _typed(shell: Shell, command: str, shown: str) -> str:
-    """A reader who starts a program in the background waits for the lines that the page shows."""
-    return shell.enter(command, lambda output: not command.endswith("&") or is_shown(output, shown))
+    """A reader waits for the shown lines of a program in the background, also after a request to it."""
+    waits = command.endswith("&") or command.startswith("curl ")
+    return shell.enter(command, lambda output: not waits or is_shown(output, shown))
