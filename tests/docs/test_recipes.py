@@ -14,7 +14,7 @@ from effectlog import RunFailed, RunHeld, durable_task, effect
 from effectlog.clients.failures import NOT_SENT
 
 PAGE = read_page("concepts.md")
-(TASK,) = re.findall(r"`@durable_task\(key=\.\.\., (.*?)\)`", PAGE)
+(TASK,) = re.findall(r"(?m)^\| declare \| `(.*?)` \|", PAGE)  # The shape for a call that is repeated.
 RESEND, HOLD = re.findall(r"(?m)^\| has no key[^|]*\| `(.*?)` \|", PAGE)
 (NIGHTLY_KEY,) = re.findall(r"pass\s+the\s+day\s+too:\s+`(.*?)`", PAGE)
 (OWN_CHECK,) = re.findall(r"declare\s+its\s+error:\s+`(.*?)`", PAGE)
