@@ -6,13 +6,16 @@ and position, because some models reuse their own call ids. `think` stands in fo
 
 import asyncio
 from dataclasses import dataclass, field
+from datetime import timedelta
 from inspect import signature
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from effectlog import EffectLog, EffectRejected, RunHeld, durable_task, effect, operation_id
+from effectlog import Destination, EffectLog, EffectRejected, RunHeld, durable_task, effect, operation_id
+from effectlog.destinations import IDEMPOTENT
 
 MOST_TURNS = 10
+BANK = Destination("bank", key_field="Idempotency-Key", retention=timedelta(hours=24))
 
 
 @dataclass
@@ -30,28 +33,28 @@ class Answer:
     calls: list[ToolCall] = field(default_factory=list)
 
 
-# A second question costs some cents and changes nothing outside, so it may be asked again after a crash.
+# A second question costs some cents and changes nothing outside, so it may be asked again at any time.
 # The turn identifies the request. A fingerprint of the growing history would make the run quadratic.
-@effect(key="model:{turn}", in_doubt="resend", ignore=["messages"])
+@effect(key="model:{turn}", destination=IDEMPOTENT, in_doubt="resend", ignore=["messages"])
 async def ask_model(turn: int, messages: list[str]) -> Answer:
     return await think(messages)
 
 
-@effect(key="tool:{place}", in_doubt="resend")  # It only reads.
+@effect(key="tool:{place}", destination=IDEMPOTENT, in_doubt="resend")  # It only reads.
 async def find_order(place: str, order: str) -> str:
     return f"{order}: 1999 cents, lost on its way"
 
 
-@effect(key="tool:{place}", in_doubt="resend", approval="Refund {cents} cents of {order}?")
+@effect(key="tool:{place}", destination=BANK, in_doubt="resend", approval="Refund {cents} cents of {order}?")
 async def refund(place: str, order: str, cents: int) -> str:
     print(f"  {cents} cents of {order} refunded")
-    return operation_id()  # A real provider gets it as the idempotency key.
+    return operation_id()  # A real bank gets it as the idempotency key.
 
 
 TOOLS = {"find_order": find_order, "refund": refund}
 
 
-@durable_task(key="ticket:{ticket}", retry="caller")
+@durable_task(name="answer_customer", key="ticket:{ticket}", retry="patient")  # A worker retries for a day.
 async def answer_customer(ticket: int, question: str) -> str:
     messages = [question]
     for turn in range(MOST_TURNS):
@@ -98,10 +101,11 @@ async def think(messages: list[str]) -> Answer:
 
 
 async def main(path: str) -> None:
-    async with EffectLog(path) as log:
+    async with EffectLog(path) as log, log.worker():
         for ticket, approved in [(1, True), (2, False)]:
+            run = await log.enqueue(answer_customer, ticket, "Where is my parcel?")
             try:
-                await answer_customer(ticket, "Where is my parcel?")
+                await run.result()
             except RunHeld as held:
                 (question,) = await log.list_questions()  # `effectlog questions` lists it too.
                 print(question.text)
@@ -109,7 +113,7 @@ async def main(path: str) -> None:
                     await log.approve(held.run_id, question.effect_key, by="ann")
                 else:
                     await log.reject(held.run_id, question.effect_key, by="ann", reason="it has arrived")
-            print(await answer_customer(ticket, "Where is my parcel?"))  # The same call resumes the run.
+            print(await run.result())  # The worker resumes the run.
 
 
 if __name__ == "__main__":

@@ -39,7 +39,7 @@ from effectlog.ui import asgi
 PROVIDER = Destination("corner-bank", on_repeat="ignores", look_up="its webhooks name our reference")
 
 
-@durable_task(name="charge", key="order:{order}")  # The worker retries it.
+@durable_task(name="charge", key="order:{order}", retry="patient")  # The worker retries it for a day.
 @effect(key="charge", destination=PROVIDER, in_doubt="hold", not_applied=NOT_SENT)
 async def charge(order: str, cents: int) -> str:
     # The webhook brings the reference back, which is how it finds the payment.

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import shlex
 import signal
 import subprocess
 import sys
@@ -38,7 +37,10 @@ def until(look: Callable[[], T | None], patience: float = 40.0) -> T:
 
 
 class QueueShop:
-    """The page's application. Where its reader gets ten seconds for a kill, a charge stops at a gate."""
+    """The page's application. Where its reader gets ten seconds for a kill, a charge stops at a gate.
+
+    Resends don't wait, and the queues retry three times. ``test_outages.py`` has the page's own retries.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -50,7 +52,9 @@ class QueueShop:
         for name, code in blocks:
             (folder / name).write_text(code)
         self.edit("shop.py", "time.sleep(10)", "gate(order)")
-        self.edit("tasks.py", "countdown=60", "countdown=0")
+        self.edit("shop.py", "retention=", "settle=0, retention=")
+        self.edit("tasks.py", "countdown=60, max_retries=720", "countdown=0, max_retries=3")
+        self.edit("jobs.py", "max=720, interval=60", "max=3")
         self.append("shop.py", _GATE)
 
     def __enter__(self) -> Self:
@@ -125,10 +129,10 @@ class QueueShop:
         assert [attempt.outcome for attempt in self.run(key).attempts] == ["expired", "succeeded"]
 
     def resolve(self, key: str, order: str) -> None:
-        """Execute the page's command."""
-        (line,) = re.findall(r"^effectlog resolve .*", PAGE.read_text("utf-8"), re.MULTILINE)
-        line = line.replace("RUN", self.run(key).id).replace("A-42", order)
-        assert self.start("-m", *shlex.split(line)).wait(30) == 0
+        """Record that the provider has applied the charge."""
+        answer = ["--applied-text", "ch_123", "--by", "ann"]
+        command = ["effectlog", "resolve", self.run(key).id, f"charge:{order}", *answer]
+        assert self.start("-m", *command).wait(30) == 0
 
     def _read(self, name: str) -> str:
         file = self.folder / name

@@ -124,7 +124,7 @@ def test_the_message_of_a_killed_worker_resumes_its_run(
 ) -> None:
     shop = broker.shop
     shop.environment["EFFECTLOG_STORE"] = postgres_database
-    shop.edit("tasks.py", '"visibility_timeout": 60', '"visibility_timeout": 0.1')
+    shop.edit("tasks.py", '"visibility_timeout": 120', '"visibility_timeout": 0.1')
     shop.edit("tasks.py", "log.sync.open()  # Does nothing", "pass  #")  # The signal is enough for these.
     shop.shut_gate("a")
     first, key = broker.worker(pool), broker.send("a")

@@ -1,0 +1,97 @@
+"""Danger: a reader copies an agent from the page, and an outage leaves its ticket open or pays twice."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+from support.down_provider import provider
+from support.manual import read_page
+from support.moved_time import HOUR, MINUTE
+from support.page_outage import AS_MAIN, OUTAGE, clock, movable_clock, running_main, scene
+from support.polling import eventually_sync
+from support.scripted_agents import scripted
+from support.snippets import code_blocks
+
+from effectlog import durable_task
+
+__all__ = ["clock", "movable_clock", "provider", "scene"]
+
+REFUND = {'print("refund sent for order", order, flush=True)': 'send("POST", "refund")'}
+IBAN = "DE02120300000000202051"
+
+
+def program(word):
+    (code,) = (code for code in code_blocks(read_page("guides/agents.md"), "python") if word in code)
+    return code
+
+
+@pytest.fixture(params=["pydantic_ai", "langchain"])
+def helpdesk(request, scene):
+    pytest.importorskip(request.param)
+    return scene.load("helpdesk", program(f"effectlog.agents.{request.param}"), AS_MAIN | REFUND)
+
+
+def test_a_ticket_is_answered_after_an_outage_of_its_tool(scene, helpdesk):
+    scene.provider.go_down("refused", OUTAGE)
+    with running_main(helpdesk):
+        scene.let_workers_finish()
+    assert (scene.states(), scene.provider.applied) == (["succeeded"], {"refund": 1})
+
+
+@pytest.mark.parametrize(("outage", "state", "refunds"), [(OUTAGE, "succeeded", 1), (2 * HOUR, "held", 0)])
+def test_a_model_that_is_down_is_asked_for_the_last_time_after_an_hour(
+    scene, helpdesk, monkeypatch, outage, state, refunds
+):
+    if hasattr(helpdesk, "Model"):
+        model, method = helpdesk.Model, "_generate"
+    else:
+        model, method = pytest.importorskip("pydantic_ai.models.test").TestModel, "request"
+    answer = getattr(model, method)
+
+    def ask(*args, **options):
+        scene.provider.call("POST", "model")
+        return answer(*args, **options)
+
+    monkeypatch.setattr(model, method, ask)
+    scene.provider.go_down("503", outage)
+    with running_main(helpdesk):
+        scene.let_workers_finish()
+    first, _, _, fourth, *_ = scene.provider.requests["model"]
+    assert HOUR <= fourth - first < HOUR + 10 * MINUTE
+    assert (scene.states(), scene.provider.applied["refund"]) == ([state], refunds)
+
+
+@pytest.fixture
+def budget(scene, effectlog_store):
+    stand_in = {"return operation_id()": 'return str(send("POST", "pay", operation_id()))'}
+    module = scene.load("budget", program("OverBudget"), stand_in)
+    module.create_budget(effectlog_store)
+    yield module
+    with closing(sqlite3.connect(effectlog_store)) as connection:
+        assert connection.execute("SELECT cents FROM budget").fetchone() == (4000,)
+
+
+def test_an_agents_transfer_is_paid_once_after_an_outage(scene, budget):
+    pytest.importorskip("pydantic_ai")
+    agent = scripted("pydantic-ai", [("transfer", {"iban": IBAN, "cents": 6000})]).build([budget.transfer])
+
+    @durable_task(name="answer", retry="patient")
+    async def answer() -> str:
+        return await agent.run("pay it")
+
+    scene.provider.go_down("503", OUTAGE)
+    scene.log.sync.enqueue(answer)
+    with scene.log.sync.worker():
+        scene.let_workers_finish()
+    assert (scene.states(), scene.provider.applied) == (["succeeded"] * 2, {"pay": 1})
+
+
+def test_a_transfer_is_held_once_the_bank_has_forgotten_its_key(scene, budget):
+    scene.provider.go_down("timeouts", OUTAGE)
+    scene.log.sync.enqueue(budget.transfer, IBAN, 6000)
+    with scene.log.sync.worker():
+        eventually_sync(lambda: scene.provider.applied)
+    scene.forget_keys_after_30_hours()
+    with scene.log.sync.worker():
+        scene.let_workers_finish()
+    assert (scene.states(), scene.provider.applied) == (["held"], {"pay": 1})
