@@ -1,8 +1,9 @@
 """Play the part of Stripe's API that the manual uses, with its Checkout page and its events.
 
-It refuses what Stripe refuses, and prints each payment and refund. Each rule names its source: a page below
-docs.stripe.com, or a docstring of Stripe's Python SDK 17.2. The rules were read there, and nothing has run
-against Stripe itself. The messages are ours. A valid parameter that isn't listed here is refused too.
+It applies those of Stripe's rules that payment code is likely to break, and prints each payment and refund.
+A rule names its source, or says that it is inferred. A source is a page below docs.stripe.com, or a docstring
+of Stripe's Python SDK 17.2. Nothing has run against Stripe itself, and the messages are ours. The stand-in
+also refuses a valid parameter that isn't listed here, and doesn't check every nested one.
 """
 
 import hashlib
@@ -30,8 +31,9 @@ CARDS = {
     "pm_ann_expired": "cus_ann",
     "pm_bob": "cus_bob",
     "pm_eve": "cus_eve",
+    "pm_sepa_debit": "cus_ann",
 }
-"""Stripe's test cards, and cards that are saved for a customer."""
+"""Stripe's test cards, and the payment methods that are saved for a customer."""
 TROUBLES = {
     "pm_card_chargeDeclined": "declined",
     "pm_ann_expired": "declined",
@@ -55,7 +57,7 @@ ROUTES = {
 """The method that answers each request, and the parameters that it knows."""
 VERSION = "2026-12-16"
 """The API version of a request that names none."""
-MINIMUM_CENTS = 50
+AMOUNTS = range(50, 10**8)
 
 
 class Refusal(Exception):
@@ -84,6 +86,15 @@ def require(form: Form, *needed: str) -> None:
     for name in needed:
         if not form.get(name):
             raise Refusal(f"{name} is missing", code="parameter_missing", param=name)
+
+
+def check_price(cents: str, currency: str) -> int:
+    # currencies has the codes and the minimum for euros. The SDK's PaymentIntentCreateParams has the maximum.
+    if not re.fullmatch("[A-Za-z]{3}", currency):
+        raise Refusal(f"there is no currency {currency!r}", param="currency")
+    if not cents.isdecimal() or int(cents) not in AMOUNTS:
+        raise Refusal("an amount must be 50 whole cents or more, with at most eight digits", param="amount")
+    return int(cents)
 
 
 def check_parameters(form: Form, known: set[str], version: str) -> None:
@@ -163,24 +174,27 @@ class Stripe(ThreadingHTTPServer):
 
     def create_intent(self, form: Form) -> Object:
         require(form, "amount", "currency")
-        if not form["amount"].isdecimal() or int(form["amount"]) < MINIMUM_CENTS:  # currencies
-            raise Refusal("the amount must be 50 cents or more", code="amount_too_small", param="amount")
+        amount = check_price(form["amount"], form["currency"])
+        # error-codes has resource_missing, here and for a card.
         if (customer := form.get("customer")) and customer not in self.default_cards:
             raise Refusal(f"there is no customer {customer!r}", code="resource_missing", param="customer")
         # The SDK's PaymentIntentCreateParams, for each of these parameters.
         if not is_on(form, "confirm") and (early := names(form) & CONFIRMING - {"payment_method"}):
             raise Refusal(f"{min(early)} needs confirm=true", param=min(early))
-        # changelog/2023-08-16/automatic-payment-methods: they are the default.
+        # changelog/2023-08-16/automatic-payment-methods: they are the default. That a list of allowed types
+        # turns them off is inferred, because the two parameters exclude each other.
         types = inside(form, "allowed_payment_method_types") or inside(form, "payment_method_types")
-        automatic = (
-            None if types else {"allow_redirects": "always"} | inside(form, "automatic_payment_methods")
+        automatic = {"enabled": "true", "allow_redirects": "always"} | inside(
+            form, "automatic_payment_methods"
         )
+        is_automatic = not types and is_on(automatic, "enabled")
         fields = {
-            "amount": int(form["amount"]),
+            "amount": amount,
             "currency": form["currency"],
             "customer": customer,
             "metadata": inside(form, "metadata"),
-            "automatic_payment_methods": automatic,
+            "automatic_payment_methods": automatic if is_automatic else None,
+            "payment_method_types": [*types.values()] or ["card", "sepa_debit"],
             "payment_method": form.get("payment_method"),
             "status": "requires_confirmation" if form.get("payment_method") else "requires_payment_method",
         }
@@ -215,9 +229,12 @@ class Stripe(ThreadingHTTPServer):
         # The SDK's PaymentIntentCreateParams, for payment_method and customer.
         if card and CARDS[card] not in (None, intent["customer"]):
             raise Refusal(f"{card} needs the customer for whom it is saved", param="payment_method")
+        # Inferred from the same class's allowed_payment_method_types.
+        if card and ("sepa_debit" if "sepa" in card else "card") not in intent["payment_method_types"]:
+            raise Refusal(f"the type of {card} isn't allowed for this intent", param="payment_method")
 
     def check_confirmation(self, intent: Object, form: Form) -> None:
-        if not (form.get("payment_method") or intent["payment_method"]):
+        if not (form.get("payment_method") or intent["payment_method"]):  # Inferred.
             raise Refusal("a confirmation needs a payment method", code="payment_intent_unexpected_state")
         if automatic := intent["automatic_payment_methods"]:  # changelog/2023-08-16/automatic-payment-methods
             if is_on(form, "error_on_requires_action"):
@@ -265,13 +282,17 @@ class Stripe(ThreadingHTTPServer):
     # Checkout.
 
     def create_session(self, form: Form) -> Object:
-        item = "line_items[0]"  # The SDK's checkout.SessionCreateParams.
+        # The SDK's checkout.SessionCreateParams requires the items. The need for the other two is inferred.
+        item = "line_items[0]"
         price = [f"{item}[price_data][{name}]" for name in ("unit_amount", "currency", "product_data][name")]
         require(form, "mode", "success_url", f"{item}[quantity]", *price)
+        if form["mode"] != "payment" or not urlsplit(form["success_url"]).netloc:
+            raise Refusal("the stand-in needs the mode 'payment', and a whole URL to return to")
+        unit = check_price(form[price[0]], form[price[1]])
         session = self.new(
             "cs",
             "checkout.session",
-            amount_total=int(form[price[0]]) * int(form[f"{item}[quantity]"]),
+            amount_total=unit * int(form[f"{item}[quantity]"]),
             currency=form[price[1]],
             metadata=inside(form, "metadata"),
             success_url=form["success_url"],
@@ -349,8 +370,8 @@ class Handler(BaseHTTPRequestHandler):
         with self.server.lock:
             if not path.startswith("/v1/"):
                 self.show_checkout(self.server.objects.get(path.removeprefix("/pay/"), {}), form)
-            elif not self.headers["Authorization"]:  # error-low-level
-                self.send(401, json.dumps(Refusal("the API key is missing").body))
+            elif not self.headers.get("Authorization", "").startswith("Bearer sk_test_"):  # error-low-level
+                self.send(401, json.dumps(Refusal("this is no test API key").body))
             else:
                 key = self.headers["Idempotency-Key"] if self.command == "POST" else None
                 version = self.headers["Stripe-Version"] or VERSION

@@ -23,7 +23,8 @@ from effectlog.blocking import sleep
 from effectlog.clients.failures import NOT_SENT, REFUSED_SMTP
 from effectlog.destinations import IDEMPOTENT, STRIPE
 
-client = stripe.StripeClient(os.environ["STRIPE_KEY"], base_addresses={"api": os.environ["STRIPE_BASE"]})
+http, base = stripe.HTTPXClient(timeout=20, allow_sync_methods=True), {"api": os.environ["STRIPE_BASE"]}
+client = stripe.StripeClient(os.environ["STRIPE_KEY"], base_addresses=base, http_client=http)
 warehouse = httpx.Client(base_url=os.environ["WAREHOUSE_URL"], timeout=10)
 WAREHOUSE = Destination("warehouse", key_field="Idempotency-Key", retention=24 * 3600)
 WEBHOOK_SECRET, SMTP_PORT = os.environ["STRIPE_WEBHOOK_SECRET"], int(os.environ["SMTP_PORT"])
@@ -31,7 +32,8 @@ RETRY_SECONDS = float(os.environ.get("RETRY_SECONDS", str(3 * 24 * 3600)))
 PRICE = {"currency": "eur", "unit_amount": 1999, "product_data": {"name": "Lamp"}}
 TEXTS = {"Receipt": "Thank you.", "Notice": "We couldn't charge your card. Please update it."}
 UNDELIVERABLE = (REFUSED_SMTP, smtplib.SMTPNotSupportedError)  # The latter is for a non-ASCII address.
-Address = Annotated[str, Query(pattern=r"^[\w.+'-]+@[\w.-]+$")]
+TURNED_AWAY = (NOT_SENT, stripe.RateLimitError, stripe.AuthenticationError)
+Address = Annotated[str, Query(pattern=r"^[\w.+'&=-]+@[\w.-]+$")]
 log = EffectLog("shop.db")
 
 
@@ -42,6 +44,12 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
 
 
 app = FastAPI(lifespan=lifespan)
+
+
+@app.exception_handler(stripe.StripeError)
+async def stripe_has_failed(request: Request, error: Exception) -> HTMLResponse:
+    logging.getLogger("shop").warning("Stripe has failed: %s", error)
+    return HTMLResponse("We can't reach Stripe. If you have paid, your order goes ahead anyway.", 503)
 
 
 async def state(task: str, key: str) -> str:
@@ -84,8 +92,12 @@ def ship(order: str) -> bool:
 
 @durable_task(name="refund", key="{payment}", retry="patient")
 @effect(key="refund", destination=STRIPE)
-def refund(payment: str) -> str:
-    return client.v1.refunds.create({"payment_intent": payment}).id
+def refund(payment: str) -> None:
+    try:
+        client.v1.refunds.create({"payment_intent": payment})
+    except stripe.InvalidRequestError as error:
+        if error.code != "charge_already_refunded":  # Your staff may have been faster.
+            raise
 
 
 @durable_task(name="fulfil", key="{order}", retry="patient")
@@ -99,7 +111,7 @@ def fulfil(order: str, payment: str, email: str) -> str:
 
 async def accept(session: stripe.checkout.Session) -> None:
     order, payment = getattr(session.metadata, "order", None), session.payment_intent
-    if order and session.payment_status == "paid":  # A debit is "unpaid" for days.
+    if order and payment and session.payment_status == "paid":  # A debit is "unpaid" for days.
         try:
             await log.enqueue(fulfil, order, payment, session.customer_details.email)
         except IdempotencyConflict as conflict:
@@ -142,8 +154,8 @@ async def webhook(request: Request) -> None:
 async def return_page(session_id: str) -> RedirectResponse:
     try:
         session = await client.v1.checkout.sessions.retrieve_async(session_id)
-        order = session.metadata["order"]
-    except (stripe.InvalidRequestError, KeyError):
+        order = session.metadata.order
+    except (stripe.InvalidRequestError, AttributeError):
         raise HTTPException(404, "This isn't a checkout of this shop.") from None
     await accept(session)
     return RedirectResponse(f"/orders/{quote(order)}", 303)
@@ -157,7 +169,7 @@ async def order_state(order: str) -> dict[str, str]:
 # The server charges a saved card.
 
 
-@effect(key="intent", in_doubt="resend", not_applied=NOT_SENT, final=stripe.InvalidRequestError)
+@effect(key="intent", in_doubt="resend", not_applied=TURNED_AWAY, final=stripe.InvalidRequestError)
 def create_intent(invoice: str, customer: str, cents: int) -> str:
     # Without "confirm", a spare intent charges nothing.
     terms = {"amount": cents, "currency": "eur", "allowed_payment_method_types": ["card"]}
@@ -172,7 +184,9 @@ def charge(payment: str, number: int) -> bool:
     if intent.status == "requires_payment_method" and settings and (card := settings.default_payment_method):
         try:
             intent = client.v1.payment_intents.confirm(payment, {"payment_method": card, "off_session": True})
-        except stripe.CardError:  # A decline, or the bank asks for 3-D Secure.
+        except (stripe.CardError, stripe.InvalidRequestError) as error:  # A decline, 3-D Secure, or no card.
+            if error.code == "payment_intent_unexpected_state":  # An earlier request has just paid.
+                raise
             return False
     if intent.status == "processing":  # Neither paid nor failed, so the worker looks again.
         raise RuntimeError(f"{payment} is still processing")

@@ -1,4 +1,4 @@
-"""The pages on Stripe can be followed in a browser, and the strict stand-in accepts each request in the manual."""
+"""The pages on Stripe can be followed in a browser, and the stand-in accepts each request of the manual."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Danger: the stand-in accepts what Stripe refuses, so a guide that can't charge any card passes its tests."""
+"""Danger: the stand-in accepts what Stripe refuses, so a guide that charges no card passes its tests."""
 
 from __future__ import annotations
 
@@ -35,6 +35,13 @@ RULES = {
     "an unknown card": (NOW | {"payment_method": "pm_none"}, NOW | CARD),
     "an unknown customer": (NOW | CARD | {"customer": "cus_none"}, NOW | CARD | {"customer": "cus_ann"}),
     "an unknown parameter": (NOW | CARD | {"order": "A-1"}, NOW | CARD | {"metadata": {"order": "A-1"}}),
+    "a type that isn't allowed": (
+        NOW | SAVED | ALLOWED | {"payment_method": "pm_sepa_debit"},
+        NOW | SAVED | ALLOWED,
+    ),
+    "an unknown currency": (NOW | CARD | {"currency": "euro"}, NOW | CARD),
+    "an amount in euros": (NOW | CARD | {"amount": 19.99}, NOW | CARD),
+    "too large an amount": (NOW | CARD | {"amount": 10**8}, NOW | CARD | {"amount": 10**8 - 1}),
     "too small an amount": (NOW | CARD | {"amount": 49}, NOW | CARD | {"amount": 50}),
 }
 """For each rule, a request that breaks it, and a similar one that is charged."""
@@ -129,6 +136,8 @@ def test_a_key_repeats_its_first_answer_and_refuses_other_parameters(network, st
 
 def test_a_request_without_an_api_key_or_a_price_is_refused(network) -> None:
     assert httpx.post(f"{network.url}/v1/refunds").status_code == 401
+    with pytest.raises(stripe.AuthenticationError):
+        create(api_key="pk_test_local")
     with pytest.raises(stripe.InvalidRequestError, match="line_items"):
         stripe.checkout.Session.create(mode="payment", success_url="http://127.0.0.1/back")
 

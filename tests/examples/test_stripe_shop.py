@@ -81,6 +81,23 @@ def test_an_order_that_is_out_of_stock_is_refunded_without_a_receipt(shop: Shop)
     assert (shop.state("/orders/X-1"), command(shop, "doctor")) == ("refunded", 0)
 
 
+def test_a_payment_that_staff_have_refunded_ends_its_order(shop: Shop) -> None:
+    shop.press(shop.open_tab("X-1"))
+    shop.stripe.create_refund({"payment_intent": "pi_1"})
+    shop.deliver()
+    shop.pass_time(MINUTE)
+    assert (shop.state("/orders/X-1"), shop.to_stripe.count(REFUND)) == ("refunded", 1)
+
+
+def test_a_customer_who_returns_while_stripe_is_down_is_told_that_the_order_goes_ahead(shop: Shop) -> None:
+    back = shop.press(shop.open_tab())
+    shop.to_stripe.down()
+    for page in (shop.http.get(back), shop.http.post("/orders/A-2/checkout")):
+        assert (page.status_code, "goes ahead" in page.text) == (503, True)
+    shop.deliver()
+    assert done(shop) == (["pi_1"], [], ["A-1"], [RECEIPT])
+
+
 def test_a_debit_that_fails_later_ships_nothing_and_a_card_can_follow(shop: Shop) -> None:
     back = shop.press(tab := shop.open_tab(), "Pay by debit")
     assert shop.http.get(back, follow_redirects=True).json() == {"state": "open"}
@@ -229,14 +246,27 @@ def test_a_decline_is_tried_again_after_three_days_with_that_days_card(shop: Sho
     assert (shop.state(INVOICE), shop.to_stripe.count(CONFIRM)) == ("paid", 2)
 
 
-@pytest.mark.parametrize(("customer", "confirmations"), [("cus_eve", 3), ("cus_joe", 0), ("deleted", 1)])
+@pytest.mark.parametrize(
+    ("customer", "confirmations"), [("cus_eve", 3), ("cus_joe", 0), ("cus_ann", 3), ("deleted", 1)]
+)
 def test_three_failures_end_an_invoice_as_unpaid(shop: Shop, customer: str, confirmations: int) -> None:
-    shop.stripe.default_cards["deleted"] = "pm_card_chargeDeclined"
+    shop.stripe.default_cards |= {"deleted": "pm_card_chargeDeclined", "cus_ann": "pm_sepa_debit"}
     shop.bill(customer)
     shop.pass_time(HOUR)
     del shop.stripe.default_cards["deleted"]
     assert done(shop) == ([], [], [], [NOTICE] * 3)
     assert (shop.state(INVOICE), shop.to_stripe.count(CONFIRM)) == ("unpaid", confirmations)
+
+
+def test_an_intent_that_is_paid_between_the_read_and_the_confirmation_gets_no_notice(shop: Shop) -> None:
+    def confirm_late(form: dict, name: str) -> dict:
+        del shop.stripe.confirm_intent
+        shop.stripe.succeed(shop.stripe.objects[name])
+        return shop.stripe.confirm_intent(form, name)
+
+    shop.stripe.confirm_intent = confirm_late
+    shop.bill("cus_ann")
+    assert done(shop) == (["pi_1"], [], [], [PAID])
 
 
 def test_an_invoice_that_stripe_refuses_fails_at_once_and_is_reported(shop: Shop) -> None:
@@ -309,8 +339,8 @@ def network_of(shop: Shop, request: str):
     return shop.to_warehouse if request == SHIP else shop.to_stripe
 
 
-@pytest.mark.gate_runs("*-refuses", "order-*-503", "invoice-*-503")
-@pytest.mark.parametrize("outage", ["refuses", "503"])
+@pytest.mark.gate_runs("*-refuses", "order-*-503", "invoice-*")
+@pytest.mark.parametrize("outage", ["refuses", "503", "429"])
 @pytest.mark.parametrize(
     ("job", "provider"),
     [("order", "warehouse"), ("sold out", "stripe"), ("two tabs", "stripe"), ("invoice", "stripe")],
@@ -319,9 +349,10 @@ def test_a_job_finishes_after_its_provider_was_down_for_ten_minutes(
     shop: Shop, job: str, provider: str, outage: str
 ) -> None:
     start, network = prepare(shop, job), getattr(shop, f"to_{provider}")
-    network.answers_503 = True
     if outage == "refuses":
         network.down()
+    else:
+        network.answers = int(outage)
     start()
     shop.pass_time(10 * MINUTE, step=MINUTE)
     assert (shop.stripe.refunded, shop.mails) == ([], [RECEIPT] * (job == "two tabs"))
@@ -340,7 +371,7 @@ def test_a_mail_is_sent_once_after_its_server_was_down_for_ten_minutes(shop: Sho
 
 
 def test_two_hours_of_503_hold_a_new_invoice_until_a_person_lets_it_go_on(shop: Shop) -> None:
-    shop.to_stripe.answers_503 = True
+    shop.to_stripe.answers = 503
     shop.bill("cus_ann")
     shop.pass_time(2 * HOUR, step=20 * MINUTE)
     assert (shop.state(INVOICE), shop.to_stripe.count(CREATE)) == ("held", 4)

@@ -45,7 +45,8 @@ class Network:
     def __init__(self, port: int, provider: HTTPServer) -> None:
         self.port, self.provider, self.url = port, provider, f"http://127.0.0.1:{port}"
         self.requests: list[str] = []
-        self.answers_503 = False
+        self.answers = 0
+        """The status with which each request is turned away."""
         self.spoiled = threading.Event()
         self._fault = ("", "")
         self._listening = ExitStack()
@@ -61,13 +62,13 @@ class Network:
         self.requests.append(request)
         pattern, fault = self._fault
         if not re.fullmatch(pattern, request):
-            return "503" if self.answers_503 else ""
+            return "turned away" if self.answers else ""
         self._fault = ("", "")
         return fault
 
     def up(self) -> None:
         self.down()
-        self.answers_503 = False
+        self.answers = 0
         relay = _Relay(("127.0.0.1", self.port), _Forward)
         relay.network = self
         self._listening.enter_context(in_thread(relay))
@@ -85,8 +86,8 @@ class _Forward(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         network, body = self.server.network, self.rfile.read(int(self.headers["Content-Length"] or 0))
         fault = network.fault_of(f"{self.command} {self.path.partition('?')[0]}")
-        status, headers, answer = 503, [("Content-Length", "0")], b""
-        if fault not in ("503", "before"):
+        status, headers, answer = network.answers, [], b'{"error": {"message": "not now"}}'
+        if fault not in ("turned away", "before"):
             with closing(HTTPConnection("127.0.0.1", network.provider.server_port)) as provider:
                 provider.request(self.command, self.path, body, dict(self.headers))
                 response = provider.getresponse()
@@ -206,7 +207,7 @@ class Shop:
         """Move the clock from one due run to the next, for this long or until all have ended."""
 
         async def work() -> None:
-            async with self.clock.log() as log:
+            async with asyncio.timeout(150), self.clock.log() as log:  # A run that never ends fails the test.
                 await self.clock.work(log, seconds, step)
 
         self.state()  # The shop has started.
