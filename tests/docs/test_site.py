@@ -41,9 +41,10 @@ def address(tmp_path: Path) -> Iterator[str]:
 def broken_links(site: Path) -> list[str]:
     """Links and images that lead to no file or no anchor of the site."""
     pages = {page: page.read_text(encoding="utf-8") for page in site.rglob("*.html")}
+    elsewhere = r"https://|mailto:|http://127\.0\.0\.1:"  # The last is a server that the reader starts.
     broken = []
     for page, text in pages.items():
-        for link in set(re.findall(r'<(?:a|img) [^>]*?(?:href|src)="(?!https://|mailto:)([^"]*)"', text)):
+        for link in set(re.findall(rf'<(?:a|img) [^>]*?(?:href|src)="(?!{elsewhere})([^"]*)"', text)):
             path, anchor = urldefrag(unquote(link))
             target = (page.parent / path).resolve() if path else page
             if not target.is_file() or (anchor and f'id="{anchor}"' not in pages[target]):
