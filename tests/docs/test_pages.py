@@ -3,6 +3,7 @@ code's."""
 
 from __future__ import annotations
 
+import os
 import re
 import runpy
 import shlex
@@ -131,10 +132,12 @@ def test_lines_can_be_read_in_an_editor() -> None:
 
 def test_the_first_example_resumes_after_its_kill_and_then_sends_nothing(tmp_path: Path) -> None:
     ((_, code),) = snippets(TEXTS[README])
-    (steps,) = code_blocks(TEXTS[README].replace(".venv/bin/python", "python"), "console")
-    page = f"```py\n# billing.py\n{code}```\n```console\n{steps}$ python billing.py\n```\n"
-    assert "Killed" in steps
-    assert list(surprises(page, tmp_path)) == []
+    killed = run_snippet(code, tmp_path, os.environ | {"CRASH": "1"})
+    second, third = run_snippet(code, tmp_path), run_snippet(code, tmp_path)
+    command = ".venv/bin/python billing.py"
+    seen = f"$ CRASH=1 {command}\n{killed.stdout}Killed\n$ {command}\n{second.stdout}"
+    assert code_blocks(TEXTS[README], "console") == [seen]
+    assert (killed.returncode, second.returncode, third.returncode, third.stdout) == (KILLED, 0, 0, "")
 
 
 START = ROOT / "docs" / "concepts.md"
