@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+import runpy
 import shlex
 import shutil
 from contextlib import suppress
@@ -12,7 +13,6 @@ from pathlib import Path
 import pytest
 import stripe
 from local_stripe import Refusal
-from payment_stripe import NotPaid, pay
 from playwright.sync_api import sync_playwright
 from support import ROOT, strict_stripe
 from support.manual import DOCS, read_page, saved_files
@@ -20,7 +20,7 @@ from support.reader import surprises
 from support.snippets import code_blocks, run_snippet
 from support.terminal import Terminal
 
-from effectlog import EffectConflict, EffectLog, RunHeld, durable_task, effect
+from effectlog import EffectConflict, EffectLog, RunFailed, RunHeld, durable_task, effect
 from effectlog.clients.stripe import request_options
 from effectlog.destinations import STRIPE
 
@@ -29,6 +29,12 @@ CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shuti
 QUIET = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-gpu"]
 SHOP = (ROOT / "examples/stripe_shop.py").read_text(encoding="utf-8")
 CHARGE = "POST /v1/payment_intents"
+
+
+@pytest.fixture
+def pay(own_schedules):
+    """The task of ``payment_stripe.py``. An import would keep its name from every other test."""
+    return runpy.run_path(str(ROOT / "examples/payment_stripe.py"), run_name="payment_stripe")["pay"]
 
 
 @pytest.mark.slow
@@ -82,7 +88,7 @@ def test_each_request_to_stripe_stands_where_a_test_sends_it() -> None:
     assert found == of_the_shop | {"payment_stripe.py": 2, "providers.md": 1, "clients.md": 2}
 
 
-def test_the_refund_of_the_providers_page_is_accepted_once(network, effect_log) -> None:
+def test_the_refund_of_the_providers_page_is_accepted_once(pay, network, effect_log) -> None:
     (code,) = (
         block for block in code_blocks(read_page("reference/providers.md"), "python") if "Refund" in block
     )
@@ -121,24 +127,26 @@ def terminal(tmp_path: Path):
         yield opened
 
 
-def test_a_card_that_needs_3d_secure_is_declined_and_another_can_follow(network, effect_log) -> None:
+def test_a_card_that_needs_3d_secure_is_declined_and_another_can_follow(pay, network, effect_log) -> None:
     with pytest.raises(stripe.CardError):
         pay("A-1", 1999, "cus_ann", "pm_card_authenticationRequired")
     assert [pay("A-1", 1999, "cus_ann", "pm_ann")] == network.provider.charged
 
 
 @pytest.mark.parametrize("status", ["processing", "requires_action"])
-def test_an_unpaid_intent_is_not_recorded_as_paid_until_it_succeeds(network, effect_log, status: str) -> None:
+def test_an_unpaid_intent_is_not_recorded_as_paid_until_it_succeeds(
+    pay, network, effect_log, status: str
+) -> None:
     network.provider.charge = lambda intent, _: intent.update(status=status) or intent
     for _ in range(2):
-        with pytest.raises(NotPaid, match=status):
+        with pytest.raises(RunFailed, match=status):
             pay("A-1", 1999, "cus_ann", "pm_ann")
     network.provider.succeed(network.provider.objects["pi_1"])
     assert (pay("A-1", 1999, "cus_ann", "pm_ann"), network.count(CHARGE)) == ("pi_1", 1)
 
 
 @pytest.mark.parametrize("first", ["pm_ann", "pm_ann_expired"])
-def test_the_click_before_a_conflict_settles_a_lost_answer(network, effect_log, first: str) -> None:
+def test_the_click_before_a_conflict_settles_a_lost_answer(pay, network, effect_log, first: str) -> None:
     network.spoil(CHARGE, "lost")
     with pytest.raises(stripe.APIConnectionError):
         pay("A-1", 1999, "cus_ann", first)
@@ -164,14 +172,14 @@ def test_a_declined_card_is_tried_again_only_with_another_day(network, effect_lo
 
 
 @pytest.mark.slow
-def test_an_order_that_is_blocked_after_a_restore_charges_nothing(network, tmp_path: Path) -> None:
+def test_an_order_that_is_blocked_after_a_restore_charges_nothing(pay, network, tmp_path: Path) -> None:
     assert run_snippet(saved_files(read_page("operations/backups.md"))["block.py"], tmp_path).returncode == 0
     with EffectLog(tmp_path / "shop.db"):
         assert (pay("A-1", 1999, "cus_ann", "pm_ann"), network.requests) == ("paid before the restore", [])
 
 
 def test_a_changed_request_after_a_stored_400_is_held_until_it_gets_a_new_operation(
-    network, terminal, monkeypatch
+    pay, network, terminal, monkeypatch
 ) -> None:
     (advice,) = re.findall(
         r"`effectlog\s+(resolve[^`]*--new-operation[^`]*)`", read_page("reference/providers.md")
