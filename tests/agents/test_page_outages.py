@@ -66,12 +66,15 @@ def budget(scene, effectlog_store):
     stand_in = {"return operation_id()": 'return str(send("POST", "pay", operation_id()))'}
     module = scene.load("budget", program("OverBudget"), stand_in)
     module.create_budget(effectlog_store)
-    yield module
-    with closing(sqlite3.connect(effectlog_store)) as connection:
-        assert connection.execute("SELECT cents FROM budget").fetchone() == (4000,)
+    return module
 
 
-def test_an_agents_transfer_is_paid_once_after_an_outage(scene, budget):
+def cents_left(store):
+    with closing(sqlite3.connect(store)) as connection:
+        return connection.execute("SELECT cents FROM budget").fetchone()[0]
+
+
+def test_an_agents_transfer_is_paid_once_after_an_outage(scene, budget, effectlog_store):
     pytest.importorskip("pydantic_ai")
     agent = scripted("pydantic-ai", [("transfer", {"iban": IBAN, "cents": 6000})]).build([budget.transfer])
 
@@ -84,9 +87,10 @@ def test_an_agents_transfer_is_paid_once_after_an_outage(scene, budget):
     with scene.log.sync.worker():
         scene.let_workers_finish()
     assert (scene.states(), scene.provider.applied) == (["succeeded"] * 2, {"pay": 1})
+    assert cents_left(effectlog_store) == 4000
 
 
-def test_a_transfer_is_held_once_the_bank_has_forgotten_its_key(scene, budget):
+def test_a_transfer_is_held_once_the_bank_has_forgotten_its_key(scene, budget, effectlog_store):
     scene.provider.go_down("timeouts", OUTAGE)
     scene.log.sync.enqueue(budget.transfer, IBAN, 6000)
     with scene.log.sync.worker():
@@ -95,3 +99,4 @@ def test_a_transfer_is_held_once_the_bank_has_forgotten_its_key(scene, budget):
     with scene.log.sync.worker():
         scene.let_workers_finish()
     assert (scene.states(), scene.provider.applied) == (["held"], {"pay": 1})
+    assert cents_left(effectlog_store) == 4000
