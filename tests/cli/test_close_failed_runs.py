@@ -399,6 +399,7 @@ with EffectLog(sys.argv[1]) as log:
 
 
 @pytest.mark.slow
+@pytest.mark.history
 async def test_the_released_build_reads_and_reopens_a_closed_run(there, log) -> None:
     run_id = await failed(log, 1, "ship")
     error = (await record(log, run_id)).error
