@@ -101,8 +101,8 @@ def check_parameters(form: Form, known: set[str], version: str) -> None:
     # changelog/dahlia/2026-07-29/allowed-payment-method-types-parameter
     if version < "2026-07-29":
         known = known - {"allowed_payment_method_types"}
-    for name in sorted(names(form) - known):  # error-codes
-        raise Refusal(f"{name} is unknown", code="parameter_unknown", param=name)
+    if unknown := names(form) - known:  # error-codes
+        raise Refusal(f"{min(unknown)} is unknown", code="parameter_unknown", param=min(unknown))
     if "allowed_payment_method_types" in names(form) and len(names(form) & CHOOSING) > 1:
         raise Refusal("allowed_payment_method_types excludes other ways to choose the payment methods")
     # In changelog/endive/2026-09-30:

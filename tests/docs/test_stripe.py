@@ -6,27 +6,24 @@ import ast
 import re
 import runpy
 import shlex
-import shutil
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 import stripe
-from local_stripe import Refusal
 from playwright.sync_api import sync_playwright
 from support import ROOT, strict_stripe
 from support.manual import DOCS, read_page, saved_files
 from support.reader import surprises
 from support.snippets import code_blocks, run_snippet
 from support.terminal import Terminal
+from ui.conftest import CHROMIUM, QUIET
 
 from effectlog import EffectConflict, EffectLog, RunFailed, RunHeld, durable_task, effect
 from effectlog.clients.stripe import request_options
 from effectlog.destinations import STRIPE
 
 network = strict_stripe.network
-CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
-QUIET = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-gpu"]
 SHOP = (ROOT / "examples/stripe_shop.py").read_text(encoding="utf-8")
 CHARGE = "POST /v1/payment_intents"
 
@@ -139,8 +136,9 @@ def test_an_unpaid_intent_is_not_recorded_as_paid_until_it_succeeds(
 ) -> None:
     network.provider.charge = lambda intent, _: intent.update(status=status) or intent
     for _ in range(2):
-        with pytest.raises(RunFailed, match=status):
+        with pytest.raises(RunFailed, match=status) as failed:
             pay("A-1", 1999, "cus_ann", "pm_ann")
+        assert failed.value.type_name.endswith("NotPaid")
     network.provider.succeed(network.provider.objects["pi_1"])
     assert (pay("A-1", 1999, "cus_ann", "pm_ann"), network.count(CHARGE)) == ("pi_1", 1)
 
@@ -186,12 +184,7 @@ def test_a_changed_request_after_a_stored_400_is_held_until_it_gets_a_new_operat
     )
     resolve = shlex.split(advice.replace("KEY EFFECT", "order:A-1 charge"))
     create = stripe.PaymentIntent.create
-
-    def fail(*_: object) -> None:
-        del network.provider.charge
-        raise Refusal("it has failed", executed=True)
-
-    network.provider.charge = fail
+    strict_stripe.store_an_error(network.provider, "charge", 400)
     with pytest.raises(stripe.InvalidRequestError):
         pay("A-1", 1999, "cus_ann", "pm_ann")
     monkeypatch.setattr(stripe.PaymentIntent, "create", lambda **terms: create(**terms | {"currency": "usd"}))

@@ -8,10 +8,9 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import httpx
 import pytest
 import stripe
-from local_stripe import Refusal
 from support import strict_stripe
+from support.peers import in_thread
 from support.polling import eventually_sync
-from support.running_shop import in_thread
 
 network = strict_stripe.network
 CARD, SAVED = {"payment_method": "pm_card_visa"}, {"payment_method": "pm_ann", "customer": "cus_ann"}
@@ -109,10 +108,6 @@ def test_3d_secure_is_an_unpaid_intent_or_for_an_absent_customer_a_decline(netwo
 
 @pytest.mark.parametrize("status", [200, 400, 402, 500])
 def test_a_key_repeats_its_first_answer_and_refuses_other_parameters(network, status: int) -> None:
-    def fail(*_: object) -> None:
-        del network.provider.charge
-        raise Refusal("it has failed", status, executed=True)
-
     def post(**changes: str) -> httpx.Response:
         form = {
             "amount": "500",
@@ -126,7 +121,7 @@ def test_a_key_repeats_its_first_answer_and_refuses_other_parameters(network, st
         return httpx.post(f"{network.url}/v1/payment_intents", data=form, headers=headers)
 
     if status != 200:
-        network.provider.charge = fail
+        strict_stripe.store_an_error(network.provider, "charge", status)
     first, second, other = post(), post(), post(amount="600")
     assert [(one.status_code, one.json()) for one in (first, second)] == [(status, first.json())] * 2
     assert [one.headers.get("Idempotent-Replayed") for one in (first, second, other)] == [None, "true", None]

@@ -11,11 +11,11 @@ from pathlib import Path
 import httpx
 import pytest
 import stripe
-from local_stripe import Refusal
 from support.mail_server import SILENCE
 from support.moved_time import DAY, HOUR, MINUTE
 from support.polling import eventually_sync
 from support.running_shop import SECRET, Shop
+from support.strict_stripe import store_an_error
 from support.terminal import Terminal
 
 pytestmark = pytest.mark.slow
@@ -203,12 +203,8 @@ def test_a_reloaded_return_page_ships_again_only_if_the_purge_deleted_the_key(
     assert done(shop) == (["pi_1"], [], ["A-1"] * shipped, [RECEIPT] * shipped)
 
 
-def test_a_refund_with_a_stored_500_waits_for_the_person_who_resolves_it(shop: Shop, monkeypatch) -> None:
-    def fail(*_: object) -> None:
-        monkeypatch.undo()
-        raise Refusal("internal error", 500, executed=True, type="api_error")
-
-    monkeypatch.setattr(shop.stripe, "create_refund", fail)
+def test_a_refund_with_a_stored_500_waits_for_the_person_who_resolves_it(shop: Shop) -> None:
+    store_an_error(shop.stripe, "create_refund", 500, type="api_error")
     shop.buy("X-1")
     shop.pass_time(HOUR, step=20 * MINUTE)
     assert (shop.stripe.refunded, shop.to_stripe.count(REFUND) > 1) == ([], True)
@@ -279,17 +275,15 @@ def test_an_invoice_that_stripe_refuses_fails_at_once_and_is_reported(shop: Shop
     ("outcome", "confirmations"), [("charged at once", 1), ("charged later", 1), ("failed", 2)]
 )
 def test_a_stored_500_ends_in_one_charge_without_a_person(
-    shop: Shop, monkeypatch, outcome: str, confirmations: int
+    shop: Shop, outcome: str, confirmations: int
 ) -> None:
-    def fail(intent: dict, _form: dict) -> None:
-        monkeypatch.undo()
+    def go_on(intent: dict) -> None:
         if outcome == "charged at once":
             shop.stripe.succeed(intent)
         elif outcome == "charged later":
             intent["status"] = "processing"
-        raise Refusal("internal error", 500, executed=True, type="api_error")
 
-    monkeypatch.setattr(shop.stripe, "charge", fail)
+    store_an_error(shop.stripe, "charge", 500, go_on, type="api_error")
     shop.bill("cus_ann")
     if outcome == "charged later":
         shop.pass_time(10 * MINUTE, step=5 * MINUTE)
@@ -300,14 +294,8 @@ def test_a_stored_500_ends_in_one_charge_without_a_person(
     assert 500 in [status for _, status, _ in shop.stripe.answers.values()]
 
 
-def test_a_stored_500_that_becomes_a_charge_after_a_decline_is_found_by_the_next_try(
-    shop: Shop, monkeypatch
-) -> None:
-    def fail(*_: object) -> None:
-        monkeypatch.undo()
-        raise Refusal("internal error", 500, executed=True, type="api_error")
-
-    monkeypatch.setattr(shop.stripe, "charge", fail)
+def test_a_stored_500_that_becomes_a_charge_after_a_decline_is_found_by_the_next_try(shop: Shop) -> None:
+    store_an_error(shop.stripe, "charge", 500, type="api_error")
     shop.bill("cus_bob")
     shop.pass_time(HOUR)
     shop.stripe.succeed(shop.stripe.objects["pi_1"])

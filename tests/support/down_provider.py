@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import threading
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -13,6 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from effectlog.clock import Clock
+from support.peers import in_thread
 
 TIMEOUT = 0.02
 """Seconds that a client waits once the provider has taken its request and stays silent."""
@@ -95,9 +95,5 @@ class _Handler(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def provider(clock: Clock) -> Iterator[Provider]:
-    with Provider(clock) as server, server.closed:
-        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
-        try:
-            yield server
-        finally:
-            server.shutdown()
+    with in_thread(Provider(clock)) as server, server.closed:
+        yield server

@@ -11,7 +11,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from typing import Any
+from typing import Any, TypeVar
+
+Server = TypeVar("Server", bound=HTTPServer)
 
 
 @contextmanager
@@ -219,12 +221,19 @@ def scripted(*answers: tuple[int, str] | None) -> Iterator[tuple[str, list[bytes
 
 
 @contextmanager
-def _serving_http(handler: type[BaseHTTPRequestHandler]) -> Iterator[str]:
-    with HTTPServer(("127.0.0.1", 0), handler) as server:
+def in_thread(server: Server) -> Iterator[Server]:
+    """Serve during the block, and then close the server."""
+    with server:
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         try:
-            yield f"http://127.0.0.1:{server.server_port}"
+            yield server
         finally:
             server.shutdown()
             thread.join()
+
+
+@contextmanager
+def _serving_http(handler: type[BaseHTTPRequestHandler]) -> Iterator[str]:
+    with in_thread(HTTPServer(("127.0.0.1", 0), handler)) as server:
+        yield f"http://127.0.0.1:{server.server_port}"

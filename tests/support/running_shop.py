@@ -9,12 +9,10 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
 from pathlib import Path
-from typing import TypeVar
 
 import httpx
 from local_stripe import Stripe, is_taken
@@ -23,20 +21,10 @@ from local_warehouse import Warehouse
 from support import ROOT
 from support.mail_server import OK, mail_server, reserved_port
 from support.moved_time import DAY, MovedTime
+from support.peers import in_thread
 from support.polling import eventually_sync
 
 SECRET = "whsec_test"
-Server = TypeVar("Server", bound=HTTPServer)
-
-
-@contextmanager
-def in_thread(server: Server) -> Iterator[Server]:
-    with server:
-        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
-        try:
-            yield server
-        finally:
-            server.shutdown()
 
 
 class Network:
@@ -118,10 +106,8 @@ class Shop:
         for network in (self.to_stripe, self.to_warehouse):
             network.up()
             stack.callback(network.down)
-        self.smtp_port, self.mail_server = (
-            stack.enter_context(reserved_port()),
-            stack.enter_context(ExitStack()),
-        )
+        self.smtp_port = stack.enter_context(reserved_port())
+        self.mail_server = stack.enter_context(ExitStack())
         self.start_mail_server()
         # The socket outlives a kill, and queues requests until the next process has started.
         self._socket = stack.enter_context(socket.create_server(("127.0.0.1", 0)))

@@ -2,25 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
-import stripe
-from local_stripe import Stripe
+from local_stripe import Refusal, Stripe
 
 from support.mail_server import reserved_port
-from support.running_shop import Network, in_thread
+from support.own_stripe import sdk_sending_to
+from support.peers import in_thread
+from support.running_shop import Network
 
 
 @pytest.fixture
 def network(monkeypatch: pytest.MonkeyPatch) -> Iterator[Network]:
     """The SDK's global client sends through it to ``network.provider``, and doesn't retry."""
-    http = stripe.HTTPXClient(allow_sync_methods=True)
     with in_thread(Stripe()) as provider, reserved_port() as port:
         (way := Network(port, provider)).up()
-        settings = {"api_key": "sk_test_local", "api_base": way.url, "max_network_retries": 0}
-        for name, value in (settings | {"default_http_client": http}).items():
-            monkeypatch.setattr(stripe, name, value)
-        yield way
-        http.close()
+        with sdk_sending_to(way.url, "sk_test_local", monkeypatch):
+            yield way
         way.down()
+
+
+def store_an_error(
+    provider: Stripe, step: str, status: int, before: Callable[[dict], object] = lambda _: None, **fields: str
+) -> None:
+    """Let this step of the stand-in fail once, after its execution has begun. ``before`` gets its intent."""
+
+    def fail(subject: dict, *_: object) -> None:
+        delattr(provider, step)
+        before(subject)
+        raise Refusal("it has failed", status, executed=True, **fields)
+
+    setattr(provider, step, fail)

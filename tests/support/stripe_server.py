@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from support.peers import in_thread
 
 
 class StripeServer(ThreadingHTTPServer):
@@ -93,13 +94,5 @@ class _Handler(BaseHTTPRequestHandler):
         pass
 
 
-@contextmanager
-def stripe_server() -> Iterator[StripeServer]:
-    with StripeServer() as server:
-        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-        thread.start()
-        try:
-            yield server
-        finally:
-            server.shutdown()
-            thread.join()
+def stripe_server() -> AbstractContextManager[StripeServer]:
+    return in_thread(StripeServer())
