@@ -72,14 +72,14 @@ class Parking:
 
     def _blocked_beside(self) -> str:
         """Like ``blocked_by``, for an effect that waits outside the body's own asyncio task or thread."""
-        resting = self._attempt.resting
+        suspended = self._attempt.suspended
         if others_progressing(self._attempt):
             return "other work in the run is making progress"
-        return "a person is needed first" if resting.needs_person else ""
+        return "a person is needed first" if suspended.needs_person else ""
 
     def left_behind(self) -> list[str]:
         """Return the names of the asyncio tasks that would keep running after the run is parked."""
-        paused = {caller for caller, _ in list(self._attempt.resting.paused.values())}
+        paused = {caller for caller, _ in list(self._attempt.suspended.paused.values())}
         return [
             task.get_name() for task in _tasks_beside(self._attempt, running_loop()) if task not in paused
         ]
@@ -87,7 +87,7 @@ class Parking:
 
 def others_progressing(attempt: Attempt) -> bool:
     """Whether the attempt has work in progress that is not blocked by its waiting calls."""
-    callers = attempt.resting.callers()
+    callers = attempt.suspended.callers()
     if attempt.calls.under_way > len(callers):
         return not is_stuck(attempt)
     idle = _idle_for(attempt)
@@ -109,15 +109,15 @@ def _idle_for(attempt: Attempt) -> float:
 def others_at_work(attempt: Attempt, callers: list[asyncio.Task[Any] | None]) -> bool:
     if attempt.body.bound_calls > callers.count(None):
         return True
-    known = attempt.resting.at_work()
+    known = attempt.suspended.at_work()
     if known is not None and not known.done() and known not in callers:
         return True  # Avoid a scan: every waiting call polls this, and a loop may have thousands of tasks.
     body = attempt.body.runner
     loop = body.get_loop() if isinstance(body, asyncio.Task) else running_loop()
-    at_rest = set(callers)
-    found = next((task for task in _tasks_beside(attempt, loop) if task not in at_rest), None)
+    idle = set(callers)
+    found = next((task for task in _tasks_beside(attempt, loop) if task not in idle), None)
     if found is not None:
-        attempt.resting.at_work = weakref.ref(found)
+        attempt.suspended.at_work = weakref.ref(found)
     return found is not None
 
 

@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterable, Sequence
 
 from effectlog._base.model import MarkKind
-from effectlog._core.attempt.resting import Awaited
+from effectlog._core.attempt.suspended_calls import Awaited
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, RunEnd
 

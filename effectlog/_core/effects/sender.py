@@ -46,5 +46,5 @@ def _may_end_early(attempt: Attempt, spec: EffectSpec) -> bool:
         and attempt.task.concurrency is None
         and attempt.task.per_key is None
         and (spec.destination is None or spec.destination.rate is None)
-        and not attempt.resting.paused_seconds
+        and not attempt.suspended.paused_seconds
     )

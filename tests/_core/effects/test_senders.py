@@ -13,7 +13,7 @@ from support.failing_store import FailingAwaited, FailingStore, holds
 from support.on_each_store import log, reached, store
 
 from effectlog import Destination, EffectLog, Rate, Retry, StoreError, current_attempt, durable_task, effect
-from effectlog._core.attempt.resting import Resting
+from effectlog._core.attempt.suspended_calls import SuspendedCalls
 from effectlog._core.context import hooks, place
 from effectlog._core.engine.batches import Batches
 from effectlog.codec import JsonCodec, register
@@ -134,11 +134,11 @@ async def test_a_pause_within_the_first_attempt_keeps_the_commits_apart(log, com
     bank, waited, count = (
         Destination("short pause", on_repeat="ignores"),
         asyncio.Event(),
-        Resting.count_pause,
+        SuspendedCalls.count_pause,
     )
     monkeypatch.setattr("effectlog._core.features.limits.slots.PARK_AFTER", float("inf"))
     monkeypatch.setattr("effectlog._core.features.limits.slots._CHECK_STOP", 0.01)
-    monkeypatch.setattr(Resting, "count_pause", lambda *given: (count(*given), waited.set()))
+    monkeypatch.setattr(SuspendedCalls, "count_pause", lambda *given: (count(*given), waited.set()))
     task = sender(lambda: current_attempt().number, is_async=True, destination=bank)
     await log.pause_destination(bank, by="ada")
     call = asyncio.create_task(log.run(task, "ada"))

@@ -15,7 +15,6 @@ from effectlog import EffectFailed, JsonCodec, LeaseLost, Retry, StoreError
 from effectlog._base.model import UNREADABLE_HERE, AttemptOutcome, MarkKind, RunState
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.lease import Lease
-from effectlog._core.attempt.resting import Awaited
 from effectlog._core.attempt.stop import (
     Cancelled,
     Held,
@@ -32,6 +31,7 @@ from effectlog._core.attempt.stop import (
     Unable,
     UnreadableHere,
 )
+from effectlog._core.attempt.suspended_calls import Awaited
 from effectlog._core.effects.dispatch import make
 from effectlog._core.engine.engine import Runtime
 from effectlog._core.keys import Seals
@@ -141,7 +141,7 @@ def test_an_effect_that_waits_for_a_decision_comes_before_what_left_the_body(
     stop: Stop, body: BodyResult
 ) -> None:
     attempt = stopped(stop)
-    attempt.resting.doubts["charge:7"] = "its policy is to hold"
+    attempt.suspended.doubts["charge:7"] = "its policy is to hold"
     command = end_of(attempt, body)
     assert command is not None
     assert (command.outcome, command.state) == (OUTCOME.HELD, RunState.HELD)
@@ -218,19 +218,19 @@ def test_a_release_that_waits_for_requests_gives_way_to_any_stop_but_the_end_of_
 @pytest.mark.parametrize("earlier", [(), (TIMED_OUT,), (PARKED,)])
 def test_a_held_run_keeps_the_look_up_of_another_effect(earlier: tuple[Stop, ...]) -> None:
     attempt = stopped(*earlier)
-    attempt.resting.open("charge", time.monotonic() + 600)
-    attempt.resting.open("refund")
-    attempt.resting.questions.add("refund")
-    attempt.leave_resting("its body ended")
+    attempt.suspended.open("charge", time.monotonic() + 600)
+    attempt.suspended.open("refund")
+    attempt.suspended.questions.add("refund")
+    attempt.end_suspended("its body ended")
     command = end_of(attempt, STOPPED)
     assert (command.state, command.delay) == (RunState.HELD, pytest.approx(600, abs=120))
 
 
 def test_a_wait_for_a_child_does_not_replace_the_wait_for_a_look_up() -> None:
     attempt = stopped()
-    attempt.resting.open("charge", time.monotonic() + 600)
-    attempt.resting.open("child", awaited=Awaited(("its run",)))
-    attempt.leave_resting("a caller was cancelled")
-    attempt.resting.leave("charge")
-    attempt.leave_resting("its body ended")
+    attempt.suspended.open("charge", time.monotonic() + 600)
+    attempt.suspended.open("child", awaited=Awaited(("its run",)))
+    attempt.end_suspended("a caller was cancelled")
+    attempt.suspended.leave("charge")
+    attempt.end_suspended("its body ended")
     assert end_of(attempt, STOPPED).wait.key == "charge"

@@ -122,7 +122,7 @@ async def _missed(attempt: Attempt, key: str, name: str, tried: Place | None, is
 
 def _has_company(attempt: Attempt) -> bool:
     """Whether other work may still reach a step. Any bound call counts, because a pool hides its queue."""
-    idle = [*attempt.journal.earlier_steps.waiting, *attempt.resting.callers()]
+    idle = [*attempt.journal.earlier_steps.waiting, *attempt.suspended.callers()]
     return attempt.body.bound_calls > 0 or others_at_work(attempt, idle)
 
 

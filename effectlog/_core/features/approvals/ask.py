@@ -51,13 +51,13 @@ async def ask_first(call: CallState, missed: str | None = None) -> None:
         return  # An effect in doubt was approved before its first request. Its doubt policy applies now.
     if asked is None or (MarkKind.ANSWER, asked.key) not in attempt.marks.rows:
         # An answered call waits for no person, so it must not stop a body that goes on beside it.
-        attempt.resting.open(key)
-        attempt.resting.questions.add(key)
+        attempt.suspended.open(key)
+        attempt.suspended.questions.add(key)
     while isinstance(outcome := await _ask(call, call.question), c.MarkStored):
-        attempt.resting.questions.add(key)
+        attempt.suspended.questions.add(key)
         attempt.marks.learn(outcome.mark)
         await rest(call, "waits for an approval", partial(_is_over, call, outcome.mark))
-    attempt.resting.close(key)  # The question is answered, and nothing has been sent yet.
+    attempt.suspended.close(key)  # The question is answered, and nothing has been sent yet.
     if isinstance(outcome, c.Refused):
         _raise_refused(call, call.question, outcome)
 
@@ -165,9 +165,9 @@ def ask_about_step(attempt: Attempt, key: str, task: str, what: str, missed: str
     # If this is refused or answered meanwhile, the store doesn't hold the run, and the next attempt goes on.
     ask = c.Ask(attempt.fence, key, question)
     attempt.engine.post(ask, until=attempt.lease.until, resolve=lambda *_: None, chain=attempt.chain)
-    attempt.resting.open(key)
-    attempt.resting.questions.add(key)
-    attempt.leave_resting(why := f"{what} waits for an approval")
+    attempt.suspended.open(key)
+    attempt.suspended.questions.add(key)
+    attempt.end_suspended(why := f"{what} waits for an approval")
     raise EffectHeld(f"run {attempt.run_id}: {why}", effect_key=key)
 
 

@@ -18,8 +18,8 @@ from msgspec import json
 from effectlog._base.model import MarkKind, RunState
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.concurrent_work import Parking, others_progressing
-from effectlog._core.attempt.resting import Awaited
 from effectlog._core.attempt.stop import Held, Parked, Unable
+from effectlog._core.attempt.suspended_calls import Awaited
 from effectlog._core.attempt.writes import post_mark, record_failures
 from effectlog._core.decorators.spec import EndsCall
 from effectlog._core.effects.parking import PARK_AFTER, blocked, park
@@ -37,7 +37,7 @@ _LOOK = 0.1
 """Seconds between polls of the store while the body waits in the worker."""
 _FIRST_LOOK, _LAST_LOOK = 0.01, 0.4
 """The same for a call at rest. A run may have thousands of those, so each polls less and less often."""
-LONGEST_REST = 60.0
+LONGEST_SUSPENSION = 60.0
 """Seconds after which a call at rest parks its run despite other work, since others may need its slot."""
 _RING_AGAIN = 5.0
 """Seconds until a run in a cycle looks again, in case its process dies before it breaks the cycle."""
@@ -107,7 +107,7 @@ class RunWait:
         self._key, _ = attempt.calls.enter_wait(self.what)
         try:
             await self.begin()
-            await self._rest()
+            await self._suspend()
             return self._ends()
         except asyncio.CancelledError:
             if attempt.body.interrupted or not self.run_ids:
@@ -117,15 +117,15 @@ class RunWait:
             attempt.refuse(Unable(f"{self.what} could not reach the store: {error}"))
             raise
         finally:
-            attempt.resting.leave(self._key)
+            attempt.suspended.leave(self._key)
             attempt.calls.leave(self._key)
 
     def work(self, run_ids: tuple[str, ...]) -> None:
         """Note that the call isn't idle. If the body goes on without it, the run parks for these runs."""
-        self.attempt.resting.open(self._key, awaited=Awaited(run_ids, (), self.look_in))
+        self.attempt.suspended.open(self._key, awaited=Awaited(run_ids, (), self.look_in))
         self._since = math.inf
 
-    async def _rest(self) -> None:
+    async def _suspend(self) -> None:
         attempt, pause, ring_in = self.attempt, _FIRST_LOOK, None
         while left := self._left():
             ended = await self.look(left)
@@ -141,8 +141,8 @@ class RunWait:
             if ring_in is None or waited > PARK_AFTER:
                 ring_in = await self._check_ring(unfinished)
             awaited = Awaited(unfinished, tuple(ended), min(self.look_in, ring_in))
-            attempt.resting.open(self._key, rests=waited > PARK_AFTER, awaited=awaited)
-            if waited > LONGEST_REST or (waited > PARK_AFTER and self._is_idle()):
+            attempt.suspended.open(self._key, idle=waited > PARK_AFTER, awaited=awaited)
+            if waited > LONGEST_SUSPENSION or (waited > PARK_AFTER and self._is_idle()):
                 self._close(f"{self.what} waits for another run")
             await Sleep(attempt, pause * attempt.runtime.patience)
             pause = min(1.5 * pause, _LAST_LOOK)
@@ -155,7 +155,7 @@ class RunWait:
 
     def _is_idle(self) -> bool:
         """Whether nothing else goes on. A call in doubt parks the run by itself, until its next look-up."""
-        return self.attempt.resting.first()[1] == math.inf and not others_progressing(self.attempt)
+        return self.attempt.suspended.first()[1] == math.inf and not others_progressing(self.attempt)
 
     async def _leave(self) -> NoReturn:
         """End the attempt because the caller was cancelled.
@@ -175,7 +175,7 @@ class RunWait:
     def _close(self, why: str) -> NoReturn:
         attempt = self.attempt
         if attempt.stop is None:
-            attempt.leave_resting(why)
+            attempt.end_suspended(why)
         if not isinstance(attempt.stop, Parked):
             raise attempt.signal()
         where = f"run {attempt.run_id}, attempt {attempt.fence.attempt}"

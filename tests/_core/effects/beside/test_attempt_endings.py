@@ -191,7 +191,9 @@ async def test_an_error_just_before_a_waiting_call_polls_fails_the_run(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch, turns: int
 ) -> None:
     monkeypatch.setattr("effectlog._core.attempt.concurrent_work.STALLED_AFTER", SOON)
-    monkeypatch.setattr("effectlog._core.attempt.resting.Resting.is_time_to_look", lambda _: False)
+    monkeypatch.setattr(
+        "effectlog._core.attempt.suspended_calls.SuspendedCalls.is_time_to_look", lambda _: False
+    )
     question_is_open = asyncio.Event()
 
     async def fails() -> None:
@@ -221,7 +223,8 @@ async def test_an_error_that_the_hold_hides_is_logged(
     monkeypatch.setattr("effectlog._core.attempt.concurrent_work.STALLED_AFTER", SOON)
     payment_waits = threading.Event()
     monkeypatch.setattr(
-        "effectlog._core.attempt.resting.Resting.is_time_to_look", lambda _: payment_waits.set()
+        "effectlog._core.attempt.suspended_calls.SuspendedCalls.is_time_to_look",
+        lambda _: payment_waits.set(),
     )
 
     def fails() -> None:

@@ -113,7 +113,7 @@ async def test_a_guest_takes_no_slot_of_the_worker(log: EffectLog) -> None:
 
 
 async def test_endless_work_beside_it_does_not_keep_the_slot(log: EffectLog, monkeypatch: Any) -> None:
-    monkeypatch.setattr("effectlog._core.features.children.wait.LONGEST_REST", 4.0)
+    monkeypatch.setattr("effectlog._core.features.children.wait.LONGEST_SUSPENSION", 4.0)
 
     @durable_task(name="waiting.busy", concurrency=1)
     async def busy(outer: bool) -> str:

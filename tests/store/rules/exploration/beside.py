@@ -30,7 +30,7 @@ class Beside:
     def look(self) -> None:
         """Let the time until the next look pass, for what rests alone: else no state would come back."""
         self._attempt.calls.moved_at -= LOOK
-        self._attempt.resting._looked_at -= LOOK
+        self._attempt.suspended._looked_at -= LOOK
 
     def end(self) -> None:
         """Nothing else gets on from now on."""
@@ -39,7 +39,7 @@ class Beside:
 
     def state(self, now: float) -> Any:
         """What tells two owners apart."""
-        calls = self._attempt.resting._calls.items()
-        open_calls = tuple((key, max(0.0, call.until - now), call.rests) for key, call in calls)
+        calls = self._attempt.suspended._calls.items()
+        open_calls = tuple((key, max(0.0, call.until - now), call.idle) for key, call in calls)
         moved = 0.0 if self.at_work else now - self._attempt.calls.moved_at
-        return self.at_work, tuple(self._attempt.resting.questions), open_calls, min(moved, LOOK)
+        return self.at_work, tuple(self._attempt.suspended.questions), open_calls, min(moved, LOOK)

@@ -148,7 +148,7 @@ MUTABLE: list[Any] = [
     writes_module.stopped_by,
     parking_module.park,
     Attempt.check_open,
-    Attempt.leave_resting,
+    Attempt.end_suspended,
     Journal.learn,
     Journal._take_over,
     Journal.settle_left,

@@ -61,10 +61,10 @@ class Probes:
             found = self._fences[key] = self._who_owns_nothing_is_refused(world) or self._closing(world)
         if not found and self._game.scope.case.undo:
             found = self._what_happened_is_undone(world)
-        if not found and (rests := self._at_rest(world)):
-            found = self._rests.get(rests)
+        if not found and (idle := self._at_rest(world)):
+            found = self._rests.get(idle)
             if found is None:
-                found = self._rests[rests] = self._who_rests_is_freed(world)
+                found = self._rests[idle] = self._who_rests_is_freed(world)
         if found or not self._progress:
             return found or self._requests_are_counted(world)
         ends = (world.rows, world.dead, world.accepted, world.horizon)
@@ -241,7 +241,7 @@ class Probes:
         if actor is None or actor.owner == OVER or actor.queue:
             return None
         state = self._game.owner_states[actor.owner]
-        return (world.rows, actor.owner) if state.rests is not None and state.others else None
+        return (world.rows, actor.owner) if state.idle is not None and state.others else None
 
     def _who_rests_is_freed(self, world: World) -> str:
         """By its answer, though the others get on for ever; by the end of the attempt, once nothing does."""
@@ -251,20 +251,20 @@ class Probes:
         if state.stop is not None or facts.cancelling:
             return ""
         answered = world
-        if state.rests == facts.open_question:
-            answered = game.apply(world, game.answer(state.rests, approved=True))[0]
-        elif state.rests == facts.frozen:
+        if state.idle == facts.open_question:
+            answered = game.apply(world, game.answer(state.idle, approved=True))[0]
+        elif state.idle == facts.frozen:
             settled = game.command(c.SettleEffect(RUN, KEY, True, by="ann", result=b"1"))
             answered = game.apply(world, settled)[0]
-        if answered is world and state.rests in (facts.open_question, facts.frozen):
+        if answered is world and state.idle in (facts.open_question, facts.frozen):
             return "a call at rest can't be answered"
         freed = self._looks(answered, number, once=True)
-        if freed.rests == state.rests:
+        if freed.idle == state.idle:
             return "a call at rest overlooks its answer"
         if not isinstance(freed.stop, Over | None):
             return "an attempt ends for a call at rest that has its answer"
         alone = game.step(world, number, ("others are over",))
-        if self._looks(alone, number).rests is not None:
+        if self._looks(alone, number).idle is not None:
             return "an attempt goes on, though all that is left of it rests"
         return ""
 
@@ -274,10 +274,10 @@ class Probes:
         ``once``: or as soon as it rests for something else.
         """
         game = self._game
-        first = game.owner_states[world.actors[number - 1].owner].rests
+        first = game.owner_states[world.actors[number - 1].owner].idle
         for _ in range(_LOOKS):
             state = game.owner_states[world.actors[number - 1].owner]
-            if state.rests is None or (once and state.rests != first):
+            if state.idle is None or (once and state.idle != first):
                 break
             reads = state.waits_for == "readrun"
             world = game.reads_run(world, number) if reads else game.step(world, number, ("slept", 0.0))
@@ -389,7 +389,7 @@ class Probes:
         match state.waits_for:
             case "sleep" if state.slept:
                 return game.step(world, number, ("slept", state.slept))
-            case "sleep" if state.rests is not None:
+            case "sleep" if state.idle is not None:
                 return self._answered_in_place(world, number, state)
             case "sleep" if state.in_wait:
                 over = self._over(world, game.fact(world.rows))

@@ -50,7 +50,7 @@ _WHY = {
         "remember",
     ),
     "the run goes on or ends all the same, and its attempt is called something else": (
-        "Attempt.leave_resting",
+        "Attempt.end_suspended",
         "_after_error",
         "_must_hold",
         "end_attempt",

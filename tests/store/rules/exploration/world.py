@@ -224,10 +224,10 @@ class Game:
         closes = was.stop is None and isinstance(now.stop, Held | Parked)
         if closes and now.others and not now.left:
             return CLOSED
-        if was.rests is None or now.rests is not None or not isinstance(now.stop, Over | None):
+        if was.idle is None or now.idle is not None or not isinstance(now.stop, Over | None):
             return ""
         facts = self.fact(world.rows)
-        is_answered = was.rests not in (facts.open_question, facts.frozen)
+        is_answered = was.idle not in (facts.open_question, facts.frozen)
         return "" if is_answered else LEFT
 
     def takes_another_way(self, world: World, number: int, was: Any, now: Any) -> str:
@@ -526,7 +526,7 @@ class Game:
             case "sleep" if state.slept:
                 if not self.fact(world.rows).limited:
                     yield Move(f"{who} asks for its turn", self.step(world, number, ("slept", state.slept)))
-            case "sleep" if state.rests is not None:
+            case "sleep" if state.idle is not None:
                 yield Move(f"{who} looks again", self.step(world, number, ("slept", 0.0)))
             case "sleep":
                 yield Move(f"{who} looks again", self.step(world, number, ("slept", 0.0)))
@@ -563,7 +563,7 @@ class Game:
             after = self.step(self.spend(world, DISTURBANCES), number, ("a list changes",))
             yield Move(f"a list among the arguments of {who} changes", after)
         if state.waits_for != "over":
-            if state.others and state.rests is not None:  # Before that it makes no difference.
+            if state.others and state.idle is not None:  # Before that it makes no difference.
                 yield Move(f"nothing else of {who} is left", self.step(world, number, ("others are over",)))
             yield from self.disturbed(world, number, actor, state)
 

@@ -30,12 +30,12 @@ class Awaited(NamedTuple):
     """Seconds until the waiting run must resume even if none of them ends."""
 
 
-class _RestingCall(NamedTuple):
+class _SuspendedCall(NamedTuple):
     caller: asyncio.Task[Any] | None
     """The asyncio task that makes the call, or None for a thread."""
     until: float
     """When to resume the run if the call is abandoned (monotonic), or infinite if no time is known."""
-    rests: bool
+    idle: bool
     """True while the call is idle, False while it is querying the store or the destination."""
     binds: bool
     """Whether the caller must not run a fallback, because the effect may have happened or be approved."""
@@ -43,11 +43,11 @@ class _RestingCall(NamedTuple):
     """The runs that it waits for. Without them or a time, the call needs a person."""
 
 
-class Resting:
+class SuspendedCalls:
     """The calls that wait for a person, a look-up or other runs. A caller that leaves may run a fallback."""
 
     def __init__(self) -> None:
-        self._calls: dict[str, _RestingCall] = {}
+        self._calls: dict[str, _SuspendedCall] = {}
         self.doubts: dict[str, str] = {}
         """Maps each effect that needs a decision to the reason. Entries remain if the call ends undecided."""
         self.questions: set[str] = set()
@@ -69,12 +69,12 @@ class Resting:
         key: str,
         until: float = math.inf,
         *,
-        rests: bool = False,
+        idle: bool = False,
         binds: bool = True,
         awaited: Awaited | None = None,
     ) -> None:
         """Register or update a waiting call."""
-        self._calls[key] = _RestingCall(running_task(), until, rests, binds, awaited)
+        self._calls[key] = _SuspendedCall(running_task(), until, idle, binds, awaited)
 
     def until(self, key: str) -> float:
         """Return the monotonic time at which the run should resume for this call."""
@@ -122,7 +122,7 @@ class Resting:
 
     def callers(self) -> list[asyncio.Task[Any] | None]:
         """Return the asyncio task of each idle call, or None for a call made from a thread."""
-        waiting = {key: call.caller for key, call in list(self._calls.items()) if call.rests}
+        waiting = {key: call.caller for key, call in list(self._calls.items()) if call.idle}
         return list((waiting | {key: caller for key, (caller, _) in list(self.paused.items())}).values())
 
     def count_pause(self, since: float) -> None:
