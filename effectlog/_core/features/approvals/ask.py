@@ -201,8 +201,8 @@ def _rejected(attempt: Attempt, key: str, step: str, answer: MarkRow) -> EffectR
 
 
 def _conflict(call: CallState, names: list[str]) -> BaseException:
-    lends = call.attempt.task.ignore  # Other values are no reason for such a task to take a fallback.
-    cure = "call the task again to ask anew" if lends else "call the effect with those, and retry the run"
+    ignores = call.attempt.task.ignore  # Other values are no reason for such a task to take a fallback.
+    cure = "call the task again to ask anew" if ignores else "call the effect with those, and retry the run"
     error = EffectConflict(
         f"effect {call.call.key!r} of run {call.attempt.run_id} is not what a person was asked about: "
         f"{', '.join(names)} differ{'s' if len(names) == 1 else ''}. Nothing was sent. An approval covers "
@@ -211,4 +211,4 @@ def _conflict(call: CallState, names: list[str]) -> BaseException:
         effect_key=call.call.key,
         parameters=names,
     )
-    return call.attempt.misuse(error) if lends else error
+    return call.attempt.misuse(error) if ignores else error

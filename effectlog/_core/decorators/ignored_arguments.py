@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from effectlog._base.validation import texts
-from effectlog._core.decorators.spec import Loan, TaskSpec
+from effectlog._core.decorators.spec import IgnoredArguments, TaskSpec
 from effectlog.errors import ConfigurationError
 
 _DRIVERS = {"sqlalchemy", "django", "sqlite3", "aiosqlite", "psycopg", "psycopg2", "asyncpg", "pymysql"}
@@ -51,17 +51,17 @@ def cure_for_unstorable(task: TaskSpec, name: str, value: object) -> str:
     return f"{cure}. Or let each call bring its own, by {how_to_ignore(task, [name])}{also}"
 
 
-def loan_of(task: TaskSpec, arguments: dict[str, Any]) -> Loan:
+def ignored_args_of(task: TaskSpec, arguments: dict[str, Any]) -> IgnoredArguments:
     """Return a call's ignored arguments. Raises ConfigurationError for a database session or connection."""
-    lent = {name: value for name, value in arguments.items() if name in task.ignore}
-    for name, value in lent.items():
+    ignored = {name: value for name, value in arguments.items() if name in task.ignore}
+    for name, value in ignored.items():
         if _is_session(type(value)):
             raise ConfigurationError(
                 f"task {task.name} was not executed, because its argument {name!r} is a database session or "
                 "connection. A repeated call skips the function, so a write that its caller has rolled back would "
                 "be lost. Keep the session in the caller, and put both decorators on the function that sends"
             )
-    return Loan(lent)
+    return IgnoredArguments(ignored)
 
 
 def _is_session(kind: type) -> bool:
