@@ -33,7 +33,7 @@ class Taken(NamedTuple):
     """The outcomes of the commands before the claim, and the guest's call if the claim got the run."""
 
     outcomes: list[c.Outcome]
-    guest: InFlight | None
+    child: InFlight | None
 
 
 class Take(Operation[Taken]):
@@ -88,17 +88,17 @@ class Take(Operation[Taken]):
         if claimed is None:
             taken.set_result(Taken(outcomes, None))
             return
-        guest, running = host.start_guest(claimed, self.task, sent, *caller.callers, *self.callers)
-        caller.guests += (guest,)
+        child, running = host.start_inline_child(claimed, self.task, sent, *caller.callers, *self.callers)
+        caller.inline_children += (child,)
         try:
-            caller.release_guests()
+            caller.release_inline_children()
             taken.set_result(Taken(outcomes, call))
-            await _see_off(caller, guest, running)
+            await _wait_for_child(caller, child, running)
         finally:
-            caller.guests = tuple(other for other in caller.guests if other is not guest)
+            caller.inline_children = tuple(other for other in caller.inline_children if other is not child)
 
 
-async def _see_off(caller: Attempt, guest: Attempt, running: asyncio.Task[Any]) -> None:
+async def _wait_for_child(caller: Attempt, child: Attempt, running: asyncio.Task[Any]) -> None:
     """Wait for the guest. Once the caller ends, give it one lease period, and its requests their time."""
 
     async def run_while(condition: Callable[[], bool]) -> None:
@@ -107,13 +107,13 @@ async def _see_off(caller: Attempt, guest: Attempt, running: asyncio.Task[Any]) 
 
     await run_while(lambda: caller.stop is None)
     limit = time.monotonic() + caller.runtime.lease
-    await run_while(lambda: guest.stop is None and time.monotonic() < limit)
+    await run_while(lambda: child.stop is None and time.monotonic() < limit)
     if running.done():
         return
-    guest.release_when_quiet()
+    child.release_when_quiet()
     limit = time.monotonic() + caller.runtime.lease
     # A draining worker sets its own limit.
-    await run_while(lambda: guest.calls.drained or time.monotonic() < guest.calls.requests_due_at(limit))
+    await run_while(lambda: child.calls.drained or time.monotonic() < child.calls.requests_due_at(limit))
     if not running.done():
-        guest.end(Released())
+        child.end(Released())
         await asyncio.wait({running}, timeout=STOP_GRACE)
