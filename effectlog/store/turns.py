@@ -27,7 +27,7 @@ class Claimant(Struct, frozen=True):
     alarm: Callable[[], None]
 
 
-class Lookout(Protocol):
+class Poller(Protocol):
     """Tells one worker when to look for due and abandoned runs. Only ``due`` runs on the store's loop."""
 
     ready: bool
@@ -96,6 +96,6 @@ class AlwaysAlert:
 class TakesTurns(Protocol):
     """A store that shares out the looking. Any other gets ``AlwaysAlert``."""
 
-    def lookout(self, worker: Claimant) -> Lookout:
+    def lookout(self, worker: Claimant) -> Poller:
         """Return a lookout for the worker. Thread-safe."""
         ...

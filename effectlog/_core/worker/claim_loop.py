@@ -3,7 +3,7 @@
 The claim loop runs on the worker's event loop. It polls when the store changes, when a run becomes due, and
 at short intervals. It never claims more than the worker's capacity, and every claimed run is executed.
 An enqueue on the same event loop may send the claim itself. Only one claim is in flight at a time.
-The worker's lookout (``store/turns.py``) may ask for further polls, and decides when to check other owners.
+The worker's poller (``store/turns.py``) may ask for further polls, and decides when to check other owners.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from effectlog.store import commands as c
 from effectlog.store.protocol import Concurrent, Due
 from effectlog.store.rows import StoredRun
 from effectlog.store.rules.claims import limited_names
-from effectlog.store.turns import AlwaysAlert, Claimant, Lookout, TakesTurns
+from effectlog.store.turns import AlwaysAlert, Claimant, Poller, TakesTurns
 
 logger = logging.getLogger("effectlog")
 
@@ -128,15 +128,15 @@ class ClaimLoop:
         self._takeovers = Takeovers(runtime.engine, self.look_around)
         if isinstance(runtime.store, TakesTurns):
             owner = executor.owner
-            self._lookout: Lookout = runtime.store.lookout(
+            self._poller: Poller = runtime.store.lookout(
                 Claimant(owner.id, owner.lease, tasks, self._rouse, self._alarm)
             )
         else:
-            self._lookout = AlwaysAlert(runtime.store)
+            self._poller = AlwaysAlert(runtime.store)
             runtime.engine.changes.listen(self.poke)
             runtime.engine.changes.listen(self.look_around, others=True)
         self._running = self._loop.create_task(self._run())
-        self._running.add_done_callback(lambda _: self._lookout.close())
+        self._running.add_done_callback(lambda _: self._poller.close())
         runtime.engine.workers.add(self)
 
     @property
@@ -223,12 +223,12 @@ class ClaimLoop:
             self._claim_at = 0.0  # A claim stays due even if this round fails.
         taken_over, dead = await self._take_over(tasks)
         created, tick_at = await self._tick(tasks)
-        if created or taken_over or time.monotonic() >= min(self._claim_at, self._lookout.look_at):
+        if created or taken_over or time.monotonic() >= min(self._claim_at, self._poller.look_at):
             self._claim_at = 0.0
             next_in = await self._claim(tasks)
             self._claim_at = time.monotonic() + min(IDLE_INTERVAL, next_in)
         await forget_owners(self._engine, dead)  # Its commits would delay the claim.
-        next_at = min(self._claim_at, self._lookout.look_at, tick_at)
+        next_at = min(self._claim_at, self._poller.look_at, tick_at)
         if self._alert:
             owners_at = self._owners_at + LIVENESS_INTERVAL if self._watching else math.inf
             next_at = min(next_at, owners_at, self._leases_at)
@@ -238,7 +238,7 @@ class ClaimLoop:
 
     @property
     def _alert(self) -> bool:
-        return self._lookout.alert or self._alarmed
+        return self._poller.alert or self._alarmed
 
     @property
     def _watching(self) -> bool:
@@ -296,13 +296,13 @@ class ClaimLoop:
 
     async def _claim(self, tasks: Mapping[str, TaskSpec]) -> float:
         """Claim while runs are due and the worker has capacity. Return the seconds until more are due."""
-        next_in, lookout = IDLE_INTERVAL, self._lookout
+        next_in, poller = IDLE_INTERVAL, self._poller
         while not self._stopping.is_set():
             await self._await_claim()
             full = self._executor.room(self._concurrency) <= 0
             # A full worker that others rely on has to tell them of the runs that it leaves.
-            polls = lookout.ready if full else not self._plenty
-            if polls := polls or time.monotonic() >= min(self._wake_at, lookout.look_at):
+            polls = poller.ready if full else not self._plenty
+            if polls := polls or time.monotonic() >= min(self._wake_at, poller.look_at):
                 due = await self._poll(list(tasks))
                 next_in = IDLE_INTERVAL if due.next_in is None else due.next_in
                 if not due.now:
@@ -322,28 +322,28 @@ class ClaimLoop:
                 break
             if not self._plenty:
                 # Start the claimed runs before a poll.
-                next_in = _NEXT_LOOK if lookout.should_poll_after(runs) else IDLE_INTERVAL
+                next_in = _NEXT_LOOK if poller.should_poll_after(runs) else IDLE_INTERVAL
                 break
         if self._executor.room(self._concurrency) > 0:
-            lookout.set_ready(True)
+            poller.set_ready(True)
         self.looked_at = self._engine.store.clock.wall()
         self.looked.set()
-        return min(next_in, lookout.look_at - time.monotonic())
+        return min(next_in, poller.look_at - time.monotonic())
 
     async def _poll(self, names: list[str]) -> Due:
         """Ask whether runs are due. When it is time, first wake the runs whose awaited runs have ended."""
         while True:
-            wakes = self._lookout.should_wake_parents(self._wake_at)
+            wakes = self._poller.should_wake_parents(self._wake_at)
             if wakes:
                 self._wake_at = time.monotonic() + IDLE_INTERVAL
-            due = await self._engine.read(self._engine.outage.tracked_quick(self._lookout.due, names))
+            due = await self._engine.read(self._engine.outage.tracked_quick(self._poller.due, names))
             if not wakes or self._stopping.is_set() or not await wake_parents(self._engine, due.to_wake):
                 break
             self._wake_at = 0.0  # More runs may need waking.
         if not due.now:
             self._plenty = self._plenty and self._poked
         elif self._executor.room(self._concurrency) <= 0:
-            self._lookout.set_ready(False)
+            self._poller.set_ready(False)
         return due
 
     def _executed(self, _: object) -> None:
@@ -382,7 +382,7 @@ class ClaimLoop:
             if not (tasks := {name: one for name, one in tasks.items() if one.name not in left}):
                 return None
         owner, suspects = self._executor.owner, not self._executor.has_suspect
-        due_from = self._lookout.due_from
+        due_from = self._poller.due_from
         limits = task_limits(tasks, self._cursors.of_task)
         return c.Claim(owner.id, owner.name, owner.lease, limits, limit, suspects, None, due_from)
 
@@ -413,7 +413,7 @@ class ClaimLoop:
             self._cursors.move(sent.outcomes.result()[0])
             self._shares = len(runs) <= 1
             self._plenty = len(runs) == sent.claim.limit
-            self._lookout.claimed(sent.claim, len(runs))
+            self._poller.claimed(sent.claim, len(runs))
 
     async def _await_claim(self) -> None:
         """Wait until the runs of the claim in flight have started. Raise the error of a failed claim."""

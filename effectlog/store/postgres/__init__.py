@@ -26,7 +26,7 @@ Other processes:
     ``session.py``            keeps the connection that holds owners' locks and receives notifications
     ``host_processes.py``     detects the exit of a process on this host
     ``news.py``               announces what a commit has made due
-    ``lookout.py``            decides when a worker polls
+    ``poller.py``             decides when a worker polls
 """
 
 from effectlog.store.postgres.store import PostgresStore

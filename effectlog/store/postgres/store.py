@@ -37,10 +37,10 @@ from effectlog.store.postgres.database_identity import Database, which_database
 from effectlog.store.postgres.driver_errors import refused, translated
 from effectlog.store.postgres.earlier_stores import first_connection, refuse_moved
 from effectlog.store.postgres.liveness import PostgresLiveness
-from effectlog.store.postgres.lookout import PostgresLookout
 from effectlog.store.postgres.news import Announcer, News
 from effectlog.store.postgres.own_writes.applier import Applier
 from effectlog.store.postgres.own_writes.durable_commit import Confirmation, Transactions, TransactionState
+from effectlog.store.postgres.poller import PostgresPoller
 from effectlog.store.postgres.pool import Pool
 from effectlog.store.postgres.schema import check_rights, claim_lock_key
 from effectlog.store.postgres.server_clock import ServerClock
@@ -60,7 +60,7 @@ from effectlog.store.rows import RunEnd, RunRow
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.reads import SqlReads, health_counts, load_whole
 from effectlog.store.sql.statements import Fetch
-from effectlog.store.turns import Claimant, Lookout
+from effectlog.store.turns import Claimant, Poller
 
 if TYPE_CHECKING:
     from effectlog.store.postgres.own_writes.commit_thread import CommitThread
@@ -537,8 +537,8 @@ class PostgresStore(SqlReads):
                 await self._news.wait()
         self._news.clear()
 
-    def lookout(self, worker: Claimant) -> Lookout:
-        return PostgresLookout(worker, self._sql, self._announcer, self._liveness, self._rows)
+    def lookout(self, worker: Claimant) -> Poller:
+        return PostgresPoller(worker, self._sql, self._announcer, self._liveness, self._rows)
 
     async def _read(self, use: Callable[[Connection], Awaitable[T]], limit: float | None = None) -> T:
         """Run ``use`` in one snapshot, retrying if the connection breaks."""

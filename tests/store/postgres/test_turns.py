@@ -16,7 +16,7 @@ from support.postgres_commands import claim, create, do, new_run, psql, running
 from effectlog import EffectLog, durable_task
 from effectlog._core.worker import claim_loop
 from effectlog.store import commands as c
-from effectlog.store.postgres import host_processes, liveness, lookout, session
+from effectlog.store.postgres import host_processes, liveness, poller, session
 from effectlog.store.postgres.store import PostgresStore
 
 NEVER = 3600.0
@@ -54,11 +54,11 @@ class Fleet(contextlib.AsyncExitStack):
         store.sent = self.sent
         return await self.enter_async_context(EffectLog(store, lease=NEVER))
 
-    async def worker(self, concurrency: int = 10) -> lookout.PostgresLookout:
+    async def worker(self, concurrency: int = 10) -> poller.PostgresPoller:
         """Return once senders can name the worker."""
         log = await self.log()
         worker = await self.enter_async_context(log.worker(tasks=[job], concurrency=concurrency, drain=0))
-        its = worker._claim_loop._lookout
+        its = worker._claim_loop._poller
         await eventually(lambda: its.owner in its._announcer._shown[1], timeout=30)
         await worker._upkeep.beat()
         return its
@@ -73,8 +73,8 @@ async def fleet(postgres_url: str, postgres_schema: str) -> Any:
 
 @pytest.fixture
 def no_polls(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lookout, "POLL", NEVER)
-    monkeypatch.setattr(lookout, "DEPUTY_WAITS", NEVER)
+    monkeypatch.setattr(poller, "POLL", NEVER)
+    monkeypatch.setattr(poller, "DEPUTY_WAITS", NEVER)
     monkeypatch.setattr(claim_loop, "IDLE_INTERVAL", NEVER)
 
 
@@ -108,7 +108,7 @@ async def test_a_full_worker_passes_its_turn_on(fleet: Fleet, together: bool) ->
 async def test_the_deputy_stands_in_for_a_silent_worker(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lookout, "DEPUTY_WAITS", 0.01)
+    monkeypatch.setattr(poller, "DEPUTY_WAITS", 0.01)
     await fleet.worker()
     monkeypatch.setattr(await fleet.worker(), "hear", lambda *_: None)
     await start_one_by_one(await fleet.log(), 10)
@@ -135,7 +135,7 @@ async def test_any_other_notification_finds_an_old_run(fleet: Fleet, payload: st
 async def test_a_worker_only_polls_beside_healthy_owners(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lookout, "POLL", 0.1)
+    monkeypatch.setattr(poller, "POLL", 0.1)
     for _ in range(2):
         await fleet.worker(concurrency=1)
     await start_one_by_one(await fleet.log(), 2)

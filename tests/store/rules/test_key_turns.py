@@ -19,7 +19,7 @@ from effectlog._base.model import AttemptOutcome, RunState
 from effectlog._core.worker import claim_loop
 from effectlog.clock import SystemClock
 from effectlog.store import commands as c
-from effectlog.store.postgres import lookout
+from effectlog.store.postgres import poller
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.rows import NewRun
 from effectlog.store.rules import key_turns
@@ -263,8 +263,8 @@ async def test_any_history_keeps_each_keys_limit_and_order_and_leaves_no_room_un
 @pytest.mark.usefixtures("narrow")
 async def test_a_worker_continues_its_key_scan_without_waiting_for_a_poll(closed, monkeypatch):
     monkeypatch.setattr(claim_loop, "IDLE_INTERVAL", 600.0)
-    monkeypatch.setattr(lookout, "POLL", 600.0)
-    monkeypatch.setattr(lookout, "DEPUTY_WAITS", 600.0)
+    monkeypatch.setattr(poller, "POLL", 600.0)
+    monkeypatch.setattr(poller, "DEPUTY_WAITS", 600.0)
     found = asyncio.Event()
 
     @durable_task(name="walks on", concurrency_key="{key}")

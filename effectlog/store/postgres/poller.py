@@ -37,8 +37,8 @@ _AFTER_EXIT = 0.25
 """Seconds of alert after a process has exited, in which the server releases its lock."""
 
 
-class PostgresLookout:
-    """See ``turns.Lookout``. ``fetch`` runs SQL on the pool."""
+class PostgresPoller:
+    """See ``turns.Poller``. ``fetch`` runs SQL on the pool."""
 
     def __init__(
         self,
