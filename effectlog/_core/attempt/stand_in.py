@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NoReturn
 
-from effectlog._base.internals.callers import MatchesAnyShape, is_onlooker
+from effectlog._base.internals.callers import MatchesAnyShape, is_logger_or_debugger
 from effectlog._base.internals.references import parts_of
 
 _own = object.__getattribute__
@@ -33,7 +33,7 @@ def _used(stand_in: StandIn, *_: Any, **__: Any) -> NoReturn:
 
 def _used_unless_shown(plain: Callable[..., Any]) -> Callable[..., Any]:
     """Return a method that acts as ``plain`` does for a log, an error tracker or a debugger."""
-    return lambda stand_in, *args: plain(stand_in, *args) if is_onlooker() else _used(stand_in)
+    return lambda stand_in, *args: plain(stand_in, *args) if is_logger_or_debugger() else _used(stand_in)
 
 
 _OPERATORS = "add sub mul matmul truediv floordiv mod divmod pow lshift rshift and xor or"

@@ -256,7 +256,7 @@ EVIDENCE = Topic("evidence")
 """Checks that a former owner's late outcomes are kept, and used only when that is safe."""
 
 
-async def _overtaken(bench: Bench, **fields: Any) -> tuple[c.Fence, c.Fence]:
+async def _superseded(bench: Bench, **fields: Any) -> tuple[c.Fence, c.Fence]:
     """Make owner ``a`` lose its run during a request, and let owner ``b`` resend the request."""
     late = await bench.started(**fields)
     current = await bench.find_abandoned(late)
@@ -275,7 +275,7 @@ async def _crashed_in_doubt(bench: Bench, *keys: str) -> c.Fence:
 
 @EVIDENCE.guarantee("a late outcome does not overtake the owner's request, and is kept")
 async def _(bench: Bench) -> None:
-    late, current = await _overtaken(bench)
+    late, current = await _superseded(bench)
     stored = await bench.finish(late, result=b"late")
     equal((stored.late, stored.effect.state), (True, EffectState.STARTED), "late flag and state")
     stored = await bench.finish(current, result=b"current")
@@ -286,7 +286,7 @@ async def _(bench: Bench) -> None:
 
 @EVIDENCE.guarantee("a late outcome after a completed record is kept as evidence only")
 async def _(bench: Bench) -> None:
-    late, current = await _overtaken(bench)
+    late, current = await _superseded(bench)
     await bench.finish(current, result=b"current")
     stored = await bench.finish(late, result=b"late")
     equal((stored.late, stored.effect.result), (True, b"current"), "late flag and result")
@@ -306,7 +306,7 @@ async def _(bench: Bench) -> None:
 
 @EVIDENCE.guarantee("a late outcome settles the effect when the owner's own request has none")
 async def _(bench: Bench) -> None:
-    late, current = await _overtaken(bench)
+    late, current = await _superseded(bench)
     await bench.finish(late, result=b"late")
     effect = (await bench.finish(current, _UNKNOWN)).effect
     equal((effect.state, effect.result), (EffectState.COMPLETED, b"late"), "state and result")
@@ -314,7 +314,7 @@ async def _(bench: Bench) -> None:
 
 @EVIDENCE.guarantee("a late outcome settles the effect when its owner crashes as well")
 async def _(bench: Bench) -> None:
-    late, current = await _overtaken(bench)
+    late, current = await _superseded(bench)
     await bench.finish(late, result=b"late")
     await bench.crash(current, dead="b")
     effect = await bench.effect(late.run_id)
@@ -324,7 +324,7 @@ async def _(bench: Bench) -> None:
 @EVIDENCE.guarantee("a late outcome settles the effect when the owner is fenced out by force")
 async def _(bench: Bench) -> None:
     for command in (c.CancelRun, c.RetryRun):
-        late, _ = await _overtaken(bench)
+        late, _ = await _superseded(bench)
         await bench.finish(late, result=b"late")
         await bench.do(command(late.run_id, force=True))
         result = (await bench.effect(late.run_id)).result
@@ -333,7 +333,7 @@ async def _(bench: Bench) -> None:
 
 @EVIDENCE.guarantee("an effect known to be applied is not requested again after another request did nothing")
 async def _(bench: Bench) -> None:
-    late, current = await _overtaken(bench)
+    late, current = await _superseded(bench)
     await bench.finish(late, result=b"late")
     effect = (await bench.finish(current, _NOT_APPLIED)).effect
     equal((effect.state, effect.result), (EffectState.COMPLETED, b"late"), "state and result")
@@ -397,7 +397,7 @@ async def _(bench: Bench) -> None:
 @EVIDENCE.guarantee("a late failure does not end the owner's request")
 async def _(bench: Bench) -> None:
     for outcome in (_NOT_APPLIED, _FINAL, _UNKNOWN):
-        late, current = await _overtaken(bench)
+        late, current = await _superseded(bench)
         effect = (await bench.finish(late, outcome)).effect
         equal(effect.state, EffectState.STARTED, f"the state after a late '{outcome}'")
         effect = (await bench.finish(current, result=b"current")).effect
@@ -432,7 +432,7 @@ async def _(bench: Bench) -> None:
 
 @EVIDENCE.guarantee("a late failure told twice counts once")
 async def _(bench: Bench) -> None:
-    late, current = await _overtaken(bench)
+    late, current = await _superseded(bench)
     for _ in range(2):
         await bench.finish(late, _NOT_APPLIED)
     await bench.crash(current, dead="b")
@@ -443,7 +443,7 @@ async def _(bench: Bench) -> None:
 
 @EVIDENCE.guarantee("nobody decides against a success that is known already")
 async def _(bench: Bench) -> None:
-    late, current = await _overtaken(bench)
+    late, current = await _superseded(bench)
     await bench.finish(late, result=b"late")
     decision = bench.settle_of(late.run_id, applied=False, dead_owners=frozenset({bench.name("b")}))
     await bench.refuses(decision, c.Refusal.NOT_IN_DOUBT)

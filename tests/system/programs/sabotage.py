@@ -18,7 +18,7 @@ SABOTAGES = {
     "refused-resend-is-not-sent": ("effects.after_error", "follows_lost_answer", lambda _: False),
     "runs-are-no-steps": ("effects.determinism.earlier_steps.EarlierSteps", "_runs", lambda *_: ()),
     "runs-need-no-approval": ("effects.determinism.divergence", "ask_about_step", lambda *_: None),
-    "no-replay-of-refusals": ("effects.determinism.fail_over", "_unlifted", lambda _: ()),
+    "no-replay-of-refusals": ("effects.determinism.fail_over", "_still_replayed", lambda _: ()),
     "no-replay-of-results": ("effects.call.Call", "replay", send_again),
     "every-doubt-is-resent": ("effects.doubt_policy", "decide", lambda *_, **__: doubt_policy.Resend()),
 }

@@ -69,7 +69,7 @@ def latest_refusal(run: StoredRun, effect: EffectRow) -> bytes | None:
     return next((mark.value for mark in own if _place(mark)[0] == effect.attempt), None)
 
 
-def _unlifted(run: StoredRun) -> Iterator[tuple[EffectRow, list[MarkRow], bool]]:
+def _still_replayed(run: StoredRun) -> Iterator[tuple[EffectRow, list[MarkRow], bool]]:
     """Yield each effect that has refusals, their marks, and whether 0.2 has sent it in spite of them."""
     found: dict[str, list[MarkRow]] = defaultdict(list)
     last_attempt = {}
@@ -89,7 +89,7 @@ def recorded_refusals(run: StoredRun) -> dict[str, list[MarkRow]]:
     # If 0.2 or a person has had the effect applied since, a replay would lead to its replacement as well.
     return {
         effect.key: marks
-        for effect, marks, ignored in _unlifted(run)
+        for effect, marks, ignored in _still_replayed(run)
         if effect.state is EffectState.FAILED
         or (not ignored and (effect.unsettled or not effect.resolved_by))
     }
@@ -104,7 +104,7 @@ _MARGIN, _LONGEST_WAIT = 0.1, 600.0
 
 def load_refusals(attempt: Attempt) -> None:
     """Prepare the attempt to replay what earlier attempts have recorded."""
-    if refused := {effect.key for effect, _, _ in _unlifted(attempt.run)}:
+    if refused := {effect.key for effect, _, _ in _still_replayed(attempt.run)}:
         recorded = recorded_refusals(attempt.run)
         attempt.errors.refusals = Refusals(attempt, recorded, overruled=refused - recorded.keys())
 
@@ -343,7 +343,7 @@ class Refusals:
             return handled is not None and handled.replayed
         return isinstance(error, EffectLogError | asyncio.CancelledError | KeyboardInterrupt)
 
-    def lift(self) -> Decision:
+    def stop_replaying(self) -> Decision:
         """Submit the marks that let the next attempt send what the body's error asks for."""
         attempt = self._attempt
         applied = {key for key, effect in attempt.journal.items() if effect.state is not EffectState.FAILED}
@@ -355,7 +355,7 @@ class Refusals:
         )
         refusals = [
             first._replace(
-                overtaken=any(_place(mark)[0] <= further or _turned_away(mark) for mark in earlier)
+                superseded=any(_place(mark)[0] <= further or _turned_away(mark) for mark in earlier)
             )
             for key, earlier in self._recorded.items()
             if (first := self._first.get(key)) is not None

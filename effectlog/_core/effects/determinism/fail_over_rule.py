@@ -23,7 +23,7 @@ class Failure(NamedTuple):
     in_body: bool = True
     """Whether the task's own thread or asyncio task got it. Others, such as a pool's, only pass it on."""
     replayed: bool = False
-    overtaken: bool = False
+    superseded: bool = False
     """Whether an earlier attempt may have applied a later step, which this one didn't reach."""
     grouped: bool = False
     """Whether the task has raised it in an exception group, which names all that the task wants sent."""
@@ -80,7 +80,7 @@ def decide(
             left_new |= not refusal.replayed
     doubts = [step for step in steps if step.in_doubt]
     replaced = {key_at[at] for step in steps for at in step.handles if key_at.get(at, step.key) != step.key}
-    replaced |= {refusal.key for refusal in refusals if refusal.overtaken or any(_since(refusal, doubts))}
+    replaced |= {refusal.key for refusal in refusals if refusal.superseded or any(_since(refusal, doubts))}
     collected = [key for key in _items(ending, steps, strict) if key and key not in replaced]
     # Without a try for a new refusal, two effects could take turns at being replayed for ever.
     return Decision(resend, collected, uses_try=left_new or not any(last.replayed for last in ending))
@@ -115,6 +115,6 @@ def _was_kept(failure: Failure, steps: Sequence[Step]) -> bool:
 
 def _may_be_replaced(refusal: Failure, steps: Sequence[Step], ending: Collection[int]) -> bool:
     """Whether a step has followed. An alert about a later error that ends the attempt doesn't count."""
-    return refusal.overtaken or any(
+    return refusal.superseded or any(
         not any(at > refusal.at and at in ending for at in step.handles) for step in _since(refusal, steps)
     )
