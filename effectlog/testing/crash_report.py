@@ -44,7 +44,7 @@ MADE_TO_FAIL = "task made to fail"
 """Begins the name of each round in which a task that would succeed fails at its end, so that it is undone."""
 _SHOWN_ROUNDS = 3
 _OF_THE_RUN = "the run "
-_ANOTHER_WAY = "takes another way"
+_DIVERGES = "takes another way"
 _VARYING = re.compile(r"[0-9a-f-]*\d[0-9a-f-]*")
 """Matches the parts of a run's error message that differ between rounds, such as times, ports and ids."""
 _NUMBERS = re.compile(rf"\b{_VARYING.pattern}\b")
@@ -123,7 +123,7 @@ class CrashReport:
         ]
         found = [f"problem: {problem}" for problem in self.problems]
         found += [f"notice: {notice}" for notice in self.notices]
-        if any(_ANOTHER_WAY in line for line in found):
+        if any(_DIVERGES in line for line in found):
             found.append(CURES)
         found += [f"warning: {warning}" for warning in self.warnings]
         return "\n".join([f"crash matrix of {self.task}", *lines, *found])
@@ -213,10 +213,10 @@ class Calls:
 def judge(fault: str, runs: Runs, calls: Calls, expected: Runs) -> CrashResult:
     """Evaluate one round. ``expected`` are the runs of the fault-free round."""
     counts: dict[str, EffectCount] = {}
-    problems, notices = _other_ways(runs, calls, expected)
+    problems, notices = _divergences(runs, calls, expected)
     for name, record in runs.items():
         # An undo's keys follow from those of its run.
-        if name in expected and not is_undo(record) and not took_another_way(record, expected[name]):
+        if name in expected and not is_undo(record) and not took_another_branch(record, expected[name]):
             problems += _changed_keys(name, record, expected[name], calls)
     problems += _sent_outside_effects(calls)
     for name, record in runs.items():
@@ -375,7 +375,7 @@ def _sent_twice(effect: str, own: str, calls: Calls) -> list[str]:
     return [f"{effect} would happen {count.accepted} times: {advice}"]
 
 
-def took_another_way(record: RunRecord, without_fault: RunRecord) -> bool:
+def took_another_branch(record: RunRecord, without_fault: RunRecord) -> bool:
     """Whether the task got other refusals, or was held before another way, and so may have other effects."""
     both = record, without_fault
     one, other = ({effect.key for effect in run.effects if _stays_refused(effect)} for run in both)
@@ -398,15 +398,13 @@ def _resend_was_refused(record: RunRecord, without_fault: RunRecord) -> bool:
     )
 
 
-def _other_ways(runs: Runs, calls: Calls, expected: Runs) -> tuple[list[str], list[str]]:
+def _divergences(runs: Runs, calls: Calls, expected: Runs) -> tuple[list[str], list[str]]:
     """Return the problems and the notices about attempts that didn't go an earlier attempt's way."""
     problems, notices = [], []
     for name, record in runs.items():
         who = f"{_OF_THE_RUN}{name}".strip()
         for one in calls.divergences.get(name, ()):
-            what = (
-                f"{who} {_ANOTHER_WAY}: it starts {one.step} after an earlier attempt went on to {one.missed}"
-            )
+            what = f"{who} {_DIVERGES}: it starts {one.step} after an earlier attempt went on to {one.missed}"
             if name in expected and _follows_its_fallback(one, record, expected[name]):
                 problems.append(
                     f"{what}, so both have happened: if that is its fallback, the work is done twice"

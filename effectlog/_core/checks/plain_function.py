@@ -69,5 +69,5 @@ def _warn_unrecorded(task: TaskSpec, effect: str) -> None:
 
 def _for_calls(task: TaskSpec) -> str:
     """With a key alone, a call would make three attempts, and their failure would use the key up."""
-    has_own_way = task.on_dead or task.undoes or task.retry != Retry()
-    return "key=" if has_own_way else 'key= and retry="caller"'
+    has_own_retries = task.on_dead or task.undoes or task.retry != Retry()
+    return "key=" if has_own_retries else 'key= and retry="caller"'

@@ -38,10 +38,10 @@ def with_advice(state: CallState, error: BaseException, facts: Facts, outcome: O
     """Describe the error. If it leaves a doubt and wraps a ``final=`` error, name ``caused_by`` and warn."""
     info, spec, cause = describe(error), state.spec, error.__cause__
     if outcome is Outcome.SET_ASIDE:
-        return _with_way_out(state, info, _SET_ASIDE)
+        return _with_next_step(state, info, _SET_ASIDE)
     if outcome is Outcome.STUCK:
         wrote = facts.after_write or facts.other_writes  # A new key would repeat that write.
-        return _with_way_out(state, info, _STUCK if wrote else _STUCK + _OR_ANEW)
+        return _with_next_step(state, info, _STUCK if wrote else _STUCK + _OR_ANEW)
     if outcome in REFUSALS:
         return info
     if facts.final:
@@ -58,7 +58,7 @@ def with_advice(state: CallState, error: BaseException, facts: Facts, outcome: O
     return replace(info, message=f"{info.message} ({cure})")
 
 
-def _with_way_out(state: CallState, info: ErrorInfo, advice: str) -> ErrorInfo:
+def _with_next_step(state: CallState, info: ErrorInfo, advice: str) -> ErrorInfo:
     """Log an error that every resend may get. The record has no whole command, whose store is local."""
     run_id, key = state.attempt.run_id, state.call.key
     resolve, store = partial(effect_command, "resolve", run_id, key), store_flag(state.attempt.store_name)

@@ -12,7 +12,7 @@ from effectlog._core.attempt.writes import post_mark, record_failures
 from effectlog._core.context import in_task_body
 from effectlog._core.decorators.registry import registered
 from effectlog._core.effects.determinism.divergence import check_run
-from effectlog._core.effects.determinism.earlier_steps import run_step, way_mark
+from effectlog._core.effects.determinism.earlier_steps import branch_mark, run_step
 from effectlog._core.effects.determinism.fail_over import note_step
 from effectlog._core.effects.sync_or_async import Read, run_async, run_blocking
 from effectlog._core.runs.callers_thread import blocked, on_callers_thread
@@ -32,13 +32,13 @@ async def before_children(
     creating = [command for command in commands if isinstance(command, c.CreateRuns)]
     attempt.marks.made_runs = True
     if not in_task_body() and (ids := [run.id for command in creating for run in command.runs]):
-        post_mark(attempt, mark := way_mark(attempt, "inside", ids[0], evidence=" ".join(ids)))
+        post_mark(attempt, mark := branch_mark(attempt, "inside", ids[0], evidence=" ".join(ids)))
         return [mark]
     is_later = attempt.journal.earlier_steps is not None
     if (is_later or attempt.marks.failures or attempt.errors.refusals) and _are_alerts(creating):
         return []
     if is_later:
-        check = partial(_check_way, attempt, service, creating)
+        check = partial(_check_divergence, attempt, service, creating)
         if blocks:
             run_blocking(attempt, check(is_async=False))
         elif asyncio.current_task() in blocked:  # The check must see who calls.
@@ -54,7 +54,7 @@ def _are_alerts(commands: Sequence[c.CreateRuns]) -> bool:
     return bool(names) and all(name in tasks and tasks[name].after_doubt for name in names)
 
 
-async def _check_way(
+async def _check_divergence(
     attempt: Attempt, service: RunService, commands: Sequence[c.CreateRuns], *, is_async: bool
 ) -> None:
     earlier, new = attempt.journal.earlier_steps, []

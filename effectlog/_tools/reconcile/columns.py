@@ -55,16 +55,18 @@ class Notation:
         said: Collection[str],
     ) -> None:
         shown = [set(_values(cell)) for cell in cells]
-        shown += [{way for way, value in _values(cell).items() if fits(value)} for cell, fits in known]
-        self._ways: set[str] = set()
-        for ways in (set(DECIMAL_MARKS), set(DATE_ORDERS)):
-            agreed = ways.intersection(*(some for some in shown if some & ways))
-            self._ways |= ways.intersection(said) or agreed or ways
+        shown += [
+            {notation for notation, value in _values(cell).items() if fits(value)} for cell, fits in known
+        ]
+        self._notations: set[str] = set()
+        for notations in (set(DECIMAL_MARKS), set(DATE_ORDERS)):
+            agreed = notations.intersection(*(some for some in shown if some & notations))
+            self._notations |= notations.intersection(said) or agreed or notations
 
     def __str__(self) -> str:
-        marks = [f"decimal mark {mark!r}" for mark in DECIMAL_MARKS if mark in self._ways]
-        orders = [f"date order {order}" for order in DATE_ORDERS if order in self._ways]
-        return ", ".join(ways[0] for ways in (marks, orders) if len(ways) == 1)
+        marks = [f"decimal mark {mark!r}" for mark in DECIMAL_MARKS if mark in self._notations]
+        orders = [f"date order {order}" for order in DATE_ORDERS if order in self._notations]
+        return ", ".join(notations[0] for notations in (marks, orders) if len(notations) == 1)
 
     def values(self, cell: str) -> list[Decimal | date]:
         """Return the cell's value as an amount and as a date, omitting an ambiguous reading."""
@@ -81,7 +83,7 @@ class Notation:
 
     def _possible(self, cell: str) -> list[list[Decimal | date]]:
         return [
-            list(dict.fromkeys(value for way, value in found.items() if way in self._ways))
+            list(dict.fromkeys(value for notation, value in found.items() if notation in self._notations))
             for found in (amounts(cell), dates(cell))
         ]
 

@@ -22,7 +22,7 @@ BEGUN = "effectlog:undo"
 """The key of the mark on a run whose undo has begun."""
 ON_FAILURE = "on_failure"
 """Who began the undo, if the task's declaration did."""
-NO_WAY_BACK = "its undo has begun, so its recorded results no longer hold"
+UNDO_HAS_BEGUN = "its undo has begun, so its recorded results no longer hold"
 
 
 def child_key(run_id: str) -> str:

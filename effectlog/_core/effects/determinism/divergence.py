@@ -17,7 +17,12 @@ from effectlog._core.attempt.concurrent_work import POOL_DELAY, others_at_work
 from effectlog._core.attempt.writes import post_mark
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.determinism.divergence_rule import MOST_NAMED, Place, Step, missed_steps
-from effectlog._core.effects.determinism.earlier_steps import EarlierSteps, run_step, way_mark, way_marks
+from effectlog._core.effects.determinism.earlier_steps import (
+    EarlierSteps,
+    branch_mark,
+    branch_marks,
+    run_step,
+)
 from effectlog._core.effects.determinism.fail_over import check_request, latest_refusal
 from effectlog._core.effects.determinism.lost_answers import earlier_error
 from effectlog._core.effects.determinism.tries import conflict
@@ -169,7 +174,7 @@ def _report(attempt: Attempt, key: str, name: str, what: str, missed: Sequence[S
         log_warning(coded("another-way", message), extra)
     attempt.journal.earlier_steps.note_reported(key)
     evidence = json.dumps([what, missed[0].what, missed[0].key])
-    post_mark(attempt, way_mark(attempt, "diverged", key, evidence=evidence))
+    post_mark(attempt, branch_mark(attempt, "diverged", key, evidence=evidence))
 
 
 class Divergence(NamedTuple):
@@ -184,8 +189,8 @@ class Divergence(NamedTuple):
 
 
 def divergences(marks: Sequence[MarkRow]) -> list[Divergence]:
-    handled = {key for key, _, mark in way_marks(marks, "followed") if mark.by}
+    handled = {key for key, _, mark in branch_marks(marks, "followed") if mark.by}
     return [
         Divergence._make([key, *json.loads(mark.evidence or ""), key in handled])
-        for key, _, mark in way_marks(marks, "diverged")
+        for key, _, mark in branch_marks(marks, "diverged")
     ]

@@ -40,14 +40,14 @@ Event = Literal["followed", "collected", "diverged", "inside"]
 """
 
 
-def way_mark(
+def branch_mark(
     attempt: Attempt, event: Event, key: str, *, by: str | None = None, evidence: str | None = None
 ) -> c.Mark:
     name = f"way/{event}/{attempt.fence.attempt}/{key}"
     return c.Mark(attempt.run_id, MarkKind.DOUBT, name, by=by, evidence=evidence, fence=attempt.fence)
 
 
-def way_marks(marks: Iterable[MarkRow], event: Event) -> Iterator[tuple[str, int, MarkRow]]:
+def branch_marks(marks: Iterable[MarkRow], event: Event) -> Iterator[tuple[str, int, MarkRow]]:
     """Yield each mark of this event, with its step's key and its attempt."""
     for mark in marks:
         if mark.kind is MarkKind.DOUBT and mark.key.startswith(f"way/{event}/"):
@@ -98,9 +98,9 @@ class EarlierSteps:
         marks = attempt.run.marks
         self._attempt = attempt
         self._starts = sorted(one.started_at for one in attempt.run.attempts[:-1])
-        self._followed = {key for key, _, _ in way_marks(marks, "followed")}
-        collected = [(key, number) for key, number, _ in way_marks(marks, "collected")]
-        diverged = [(key, number - 1) for key, number, _ in way_marks(marks, "diverged")]
+        self._followed = {key for key, _, _ in branch_marks(marks, "followed")}
+        collected = [(key, number) for key, number, _ in branch_marks(marks, "collected")]
+        diverged = [(key, number - 1) for key, number, _ in branch_marks(marks, "diverged")]
         self._in_batch, self._excused = bool(collected), dict(sorted(collected + diverged))
         self.reported = 0 if attempt.task.ignore else max((number for _, number in diverged), default=0)
         """The steps up to this attempt concern no new step, because the run has taken another way since.
@@ -145,7 +145,7 @@ class EarlierSteps:
 
     def _runs(self, children: list[tuple[StoredSummary, bool]]) -> Iterator[Step]:
         attempt, tasks = self._attempt, cache(registered)
-        marks = way_marks(attempt.run.marks, "inside")
+        marks = branch_marks(attempt.run.marks, "inside")
         inside = {run_id for _, _, mark in marks for run_id in (mark.evidence or "").split()}
 
         def step_of(task: str, run_key: str | None, at: float) -> Step:

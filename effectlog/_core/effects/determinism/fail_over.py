@@ -27,7 +27,7 @@ from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.writes import post_mark
 from effectlog._core.context import in_task_body
 from effectlog._core.effects.call_state import CallState
-from effectlog._core.effects.determinism.earlier_steps import way_mark
+from effectlog._core.effects.determinism.earlier_steps import branch_mark
 from effectlog._core.effects.determinism.fail_over_rule import Decision, Failure, Step, decide
 from effectlog._core.effects.determinism.fallbacks import handled_error
 from effectlog._core.effects.determinism.lost_answers import encoded
@@ -284,7 +284,9 @@ class Refusals:
         own = self._of_task.pop(task, []) if (task := running_task()) else []
         for at in [*self._unfollowed] if step.in_body else [*step.handles, *own]:
             if (key := self._unfollowed.pop(at, step.key)) and key != step.key:
-                marks.append(way_mark(attempt, "followed", key, by="handler" if at in step.handles else None))
+                marks.append(
+                    branch_mark(attempt, "followed", key, by="handler" if at in step.handles else None)
+                )
                 post_mark(attempt, marks[-1])
         return marks
 
@@ -369,7 +371,7 @@ class Refusals:
         stops = bool(attempt.task.ignore) and not attempt.task.holds_divergence
         decision = decide(refusals, steps, self.ending, strict=attempt.task.is_strict, stops=stops)
         for key in decision.collected:
-            post_mark(attempt, way_mark(attempt, "collected", key))
+            post_mark(attempt, branch_mark(attempt, "collected", key))
         for key in decision.resend:
             del self._recorded[key]
             self._mark(key, "lifted")

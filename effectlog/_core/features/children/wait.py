@@ -344,14 +344,14 @@ async def ring_of(store: Store, run_id: str, awaited: Iterable[str]) -> list[str
             summary = await store.summary(one)
             beyond = () if summary is None else summary.awaited
             if run_id in beyond:
-                return _way(came_by, one)
+                return _path(came_by, one)
             new = [other for other in beyond if other not in came_by]
             came_by.update(dict.fromkeys(new, one))
             level += new
     return []
 
 
-def _way(came_by: dict[str, str | None], last: str) -> list[str]:
+def _path(came_by: dict[str, str | None], last: str) -> list[str]:
     """Return the path of run ids from the first awaited run to ``last``."""
     found: list[str] = []
     at: str | None = last

@@ -103,7 +103,7 @@ class Applier:
                     await asyncio.sleep(pause)
             except Exception as error:
                 if sqlstate(error) == LOCK_TIMEOUT and time.monotonic() - begun < _LOCKED_FOR:
-                    await self._stalled.end_in_the_way(pool)
+                    await self._stalled.end_blockers(pool)
                 elif is_unstorable(error) and not aside.apart and _claims(commands):
                     aside.apart = True
                 elif sqlstate(error) == LOCK_TIMEOUT and await self._stalled.waits_for_standby(pool):
@@ -127,7 +127,7 @@ class Applier:
 
     async def free_skipped_runs(self) -> None:
         """End stalled transactions after an empty claim, since they may be locking the due runs."""
-        if await self._stalled.end_in_the_way(self._users):
+        if await self._stalled.end_blockers(self._users):
             self._announcer.announce([ANYTHING])
 
     async def _wait_for(self, aside: SetAside, waited: float) -> None:

@@ -145,11 +145,11 @@ class CommitThread:
             if writer.batch >= COMMITS_PER_ROW:
                 self._try(partial(self._commits.replace_if_worn, writer=writer))
             if writer.batch and not self._commits.orphans:  # The loop adds writer rows and ends orphans.
-                for way in (self._one_statement, self._transaction):
+                for method in (self._one_statement, self._transaction):
                     if (pipeline := self._connected(writer)) is None:
                         break
                     writer.backend = pipeline.backend
-                    if (outcomes := way(pipeline, writer, commands)) is not None:
+                    if (outcomes := method(pipeline, writer, commands)) is not None:
                         return outcomes
         finally:
             self._commits.return_writer(writer)

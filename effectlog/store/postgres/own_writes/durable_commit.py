@@ -413,14 +413,14 @@ class Stalled:
 
     @property
     def search_due(self) -> bool:
-        """Whether ``end_in_the_way`` would search now."""
+        """Whether ``end_blockers`` would search now."""
         return time.monotonic() >= self._next_look
 
     async def end_holders(self, pool: Pool, run_ids: Iterable[str]) -> bool:
         """Terminate the stalled transactions that lock these runs. Return whether there were any."""
         return await self._end(pool, KEEPS_A_RUN, [APPLICATION, EFFECT_APPLICATION], sorted(run_ids))
 
-    async def end_in_the_way(self, pool: Pool) -> bool:
+    async def end_blockers(self, pool: Pool) -> bool:
         """Terminate stalled transactions that may block a claim, a concurrency limit or a run key.
 
         The search is throttled. Effects' own transactions are exempt, because they may wait for user code.
