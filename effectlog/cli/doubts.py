@@ -13,7 +13,7 @@ from msgspec import Struct
 from effectlog._base.model import DoubtChoice, DoubtRecord, Policy, RunState
 from effectlog._base.printable import counted, effect_command, moment, one_line, printable, shell_word
 from effectlog._base.validation import MOST
-from effectlog._core.next_step import Need, Step
+from effectlog._core.next_step import Need, NextStep
 from effectlog._core.runs.doubts import DoubtFilter, Kind, doubt_filter
 from effectlog._core.runs.situations import served_tasks, steps_of
 from effectlog._tools.operator.doubts import Asked, count_doubts, expected, looked_up
@@ -72,7 +72,7 @@ def doubts(
             commands = await suggested(log, effects, option, modules)
             steps = await steps_of(log.run_service, (doubt.run_id for doubt in found))
             blocks = (
-                doubt_lines(one, commands, steps.get(one.run_id, Step()), with_run=True) for one in found
+                doubt_lines(one, commands, steps.get(one.run_id, NextStep()), with_run=True) for one in found
             )
             text = "\n\n".join(map("\n".join, blocks))
         if not later:
@@ -171,7 +171,7 @@ async def suggested(
 
 
 def doubt_lines(
-    doubt: DoubtRecord, commands: Suggested, step: Step, *, with_run: bool = False
+    doubt: DoubtRecord, commands: Suggested, step: NextStep, *, with_run: bool = False
 ) -> Iterator[str]:
     """Yield the details of the doubt, then the commands that resolve it."""
     effect = doubt.effect

@@ -25,7 +25,7 @@ from effectlog._base.model import (
 )
 from effectlog._base.printable import effect_command, moment, one_line, printable, shell_word
 from effectlog._core.features.children.tree import below
-from effectlog._core.next_step import Step, next_step
+from effectlog._core.next_step import NextStep, next_step
 from effectlog._core.runs.doubts import doubt_record
 from effectlog._core.runs.records import jsonable, run_summary
 from effectlog._core.runs.service import RunService
@@ -136,7 +136,7 @@ class _RunContext(Struct, frozen=True):
     now: str
     """The reason the run is not executing, or the worker executing it. Empty if neither applies."""
     trace: str | None
-    step: Step
+    step: NextStep
     undo: Progress | None
 
 

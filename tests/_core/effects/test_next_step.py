@@ -11,7 +11,7 @@ from effectlog import EffectConflict, effect
 from effectlog._base.model import EffectState, Policy
 from effectlog._core.decorators.registry import declared_effect
 from effectlog._core.decorators.spec import EffectCall
-from effectlog._core.effects.replay import NextStep, next_step
+from effectlog._core.effects.replay import Action, action_for
 from effectlog.store.rows import EffectRow
 
 STARTED, COMPLETED, FAILED = EffectState.STARTED, EffectState.COMPLETED, EffectState.FAILED
@@ -38,17 +38,17 @@ def row(state: EffectState, *, final: bool = False, **changes: Any) -> EffectRow
 @pytest.mark.parametrize(
     ("effect_row", "expected"),
     [
-        (None, NextStep.SEND),
-        (row(COMPLETED), NextStep.REPLAY),
-        (row(STARTED), NextStep.DOUBT),
-        (row(FAILED, final=True), NextStep.RERAISE),
-        (row(FAILED), NextStep.SEND),
+        (None, Action.SEND),
+        (row(COMPLETED), Action.REPLAY),
+        (row(STARTED), Action.DOUBT),
+        (row(FAILED, final=True), Action.RERAISE),
+        (row(FAILED), Action.SEND),
     ],
 )
 def test_the_recorded_effect_state_decides_the_next_step(
-    effect_row: EffectRow | None, expected: NextStep
+    effect_row: EffectRow | None, expected: Action
 ) -> None:
-    assert next_step(effect_row, call({"order": "o", "cents": "c"})) is expected
+    assert action_for(effect_row, call({"order": "o", "cents": "c"})) is expected
 
 
 @pytest.mark.parametrize("state", [STARTED, COMPLETED, FAILED])
@@ -74,10 +74,10 @@ def test_changed_arguments_conflict_unless_a_new_parameter_has_its_default(
     differs: list[str],
 ) -> None:
     if not differs:
-        next_step(row(state, fingerprints=stored), call(given, defaults))
+        action_for(row(state, fingerprints=stored), call(given, defaults))
         return
     with pytest.raises(EffectConflict) as caught:
-        next_step(row(state, fingerprints=stored), call(given, defaults))
+        action_for(row(state, fingerprints=stored), call(given, defaults))
     assert sorted(caught.value.parameters) == differs
     assert "send the first call twice: finish those by hand" in str(caught.value)
     assert caught.value.effect_key == "charge:7"
@@ -87,10 +87,10 @@ def test_changed_arguments_conflict_unless_a_new_parameter_has_its_default(
 def test_another_effect_function_under_the_same_key_conflicts(state: EffectState) -> None:
     advice = "declare name='a refund'.*leave the other's as it is: this run would send a refund"
     with pytest.raises(EffectConflict, match=advice):
-        next_step(row(state, name="a refund"), call({"order": "o", "cents": "c"}))
+        action_for(row(state, name="a refund"), call({"order": "o", "cents": "c"}))
 
 
 def test_an_argument_that_is_ignored_now_is_not_compared_with_its_record() -> None:
     """As the conflict's message advises."""
     ignoring = replace(call({"order": "o"}).spec, ignore=frozenset({"cents"}))
-    assert next_step(row(COMPLETED), replace(call({"order": "o"}), spec=ignoring)) is NextStep.REPLAY
+    assert action_for(row(COMPLETED), replace(call({"order": "o"}), spec=ignoring)) is Action.REPLAY

@@ -16,7 +16,7 @@ from effectlog._core.attempt.body import running_loop, running_task
 from effectlog._core.attempt.concurrent_work import POOL_DELAY, others_at_work
 from effectlog._core.attempt.writes import post_mark
 from effectlog._core.effects.call_state import CallState
-from effectlog._core.effects.determinism.divergence_rule import MOST_NAMED, Place, Step, missed_steps
+from effectlog._core.effects.determinism.divergence_rule import MOST_NAMED, EarlierStep, Place, missed_steps
 from effectlog._core.effects.determinism.earlier_steps import (
     EarlierSteps,
     branch_mark,
@@ -90,17 +90,19 @@ def check_return(attempt: Attempt) -> None:
         _check_step(attempt, key, task.name, "the return to its calling run", missed)
 
 
-def _check_step(attempt: Attempt, key: str, task: str, what: str, missed: Sequence[Step]) -> None:
+def _check_step(attempt: Attempt, key: str, task: str, what: str, missed: Sequence[EarlierStep]) -> None:
     ask_about_step(attempt, key, task, what, _to_approve(attempt, key, what, missed))
     if missed:
         _report(attempt, key, task, what, missed)
 
 
-async def _missed(attempt: Attempt, key: str, name: str, tried: Place | None, is_async: bool) -> list[Step]:
+async def _missed(
+    attempt: Attempt, key: str, name: str, tried: Place | None, is_async: bool
+) -> list[EarlierStep]:
     """Return the steps that the request would overtake, once concurrent work has replayed what it can."""
     earlier: EarlierSteps = attempt.journal.earlier_steps
 
-    def missed(*, concurrent: bool = False) -> list[Step]:
+    def missed(*, concurrent: bool = False) -> list[EarlierStep]:
         intent = earlier.intent(key, name, tried)._replace(concurrent=concurrent)
         return missed_steps(intent, earlier.ahead(), strict=attempt.task.is_strict)
 
@@ -147,11 +149,11 @@ def _may_catch_up(attempt: Attempt, is_async: bool) -> bool:
     return waited < limit and _has_company(attempt)
 
 
-def _named(steps: Sequence[Step]) -> str:
+def _named(steps: Sequence[EarlierStep]) -> str:
     return ", ".join(step.what for step in steps[:MOST_NAMED]) + (" and more" if steps[MOST_NAMED:] else "")
 
 
-def _to_approve(attempt: Attempt, key: str, what: str, missed: Sequence[Step]) -> str | None:
+def _to_approve(attempt: Attempt, key: str, what: str, missed: Sequence[EarlierStep]) -> str | None:
     """Name the missed steps if a person decides. Otherwise a task with ``ignore=`` stops here."""
     if missed and attempt.task.holds_divergence:
         return _named(missed)
@@ -160,7 +162,7 @@ def _to_approve(attempt: Attempt, key: str, what: str, missed: Sequence[Step]) -
     return None
 
 
-def _report(attempt: Attempt, key: str, name: str, what: str, missed: Sequence[Step]) -> None:
+def _report(attempt: Attempt, key: str, name: str, what: str, missed: Sequence[EarlierStep]) -> None:
     """Warn at the user's line the first time. Log later cases, because those runs may pay twice too."""
     task, extra = attempt.task, attempt.extra | {"effect_key": key}
     message = (

@@ -18,7 +18,7 @@ START: Place = (0, -math.inf)
 MOST_NAMED = 3
 
 
-class Step(NamedTuple):
+class EarlierStep(NamedTuple):
     """A step that an earlier attempt may have applied."""
 
     place: Place
@@ -51,7 +51,7 @@ class Intent(NamedTuple):
     """Whether the task has collected errors, and raised them as a group."""
 
 
-def missed_steps(intent: Intent, ahead: Sequence[Step], *, strict: bool) -> list[Step]:
+def missed_steps(intent: Intent, ahead: Sequence[EarlierStep], *, strict: bool) -> list[EarlierStep]:
     """Return the first steps that the request would overtake: one more than a message names, at most.
 
     ``ahead`` has the steps that the attempt hasn't come past, in order. ``strict`` takes no guess for proof.
@@ -59,7 +59,7 @@ def missed_steps(intent: Intent, ahead: Sequence[Step], *, strict: bool) -> list
     if not strict and _seems_independent(intent, ahead):
         return []
 
-    def since(place: Place) -> list[Step]:
+    def since(place: Place) -> list[EarlierStep]:
         first = bisect_left(ahead, max(place, (intent.excused + 1, -math.inf)), key=lambda step: step.place)
         return list(islice((step for step in ahead[first:] if _counts(step, intent)), MOST_NAMED + 1))
 
@@ -72,12 +72,12 @@ def missed_steps(intent: Intent, ahead: Sequence[Step], *, strict: bool) -> list
     return later
 
 
-def _seems_independent(intent: Intent, ahead: Sequence[Step]) -> bool:
+def _seems_independent(intent: Intent, ahead: Sequence[EarlierStep]) -> bool:
     if intent.concurrent and not intent.followed:
         return True
     # A retried item goes on to a step that later items have taken too.
     return intent.in_batch and intent.tried is None and any(step.name == intent.name for step in ahead)
 
 
-def _counts(step: Step, intent: Intent) -> bool:
+def _counts(step: EarlierStep, intent: Intent) -> bool:
     return not step.minor or (intent.followed and step.name != intent.name)

@@ -19,7 +19,7 @@ from effectlog._base.model import MAIL, NEEDS_CALL, EffectState, MarkKind, Polic
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stop import Unable
 from effectlog._core.decorators.registry import is_alert, registered
-from effectlog._core.effects.determinism.divergence_rule import START, Intent, Place, Step
+from effectlog._core.effects.determinism.divergence_rule import START, EarlierStep, Intent, Place
 from effectlog._core.effects.determinism.tries import may_be_applied
 from effectlog._core.features.once.marks import joined_keys
 from effectlog.errors import StoreError
@@ -113,7 +113,7 @@ class EarlierSteps:
         """When each of the task's runs was started, by its step's key."""
         self.runs_in_doubt: set[str] = set()
         """The keys of the steps whose runs have an effect in doubt."""
-        self._unanswered: dict[str, Step] = {}
+        self._unanswered: dict[str, EarlierStep] = {}
         """The steps whose outcome no earlier attempt has acted on."""
         self._last = (attempt.fence.attempt - 1, math.inf) if attempt.task.ignore else None
         """With ``ignore=``, the place of a step that may have been applied during any earlier call."""
@@ -126,7 +126,7 @@ class EarlierSteps:
         self.has_queue = False
         """Whether a call has gone ahead because other work seemed to be queued behind it."""
 
-    def _effects(self) -> Iterator[Step]:
+    def _effects(self) -> Iterator[EarlierStep]:
         alerts = {name: is_alert(name) for name in {effect.name for effect in self._attempt.run.effects}}
         strict = self._attempt.task.is_strict
         for effect in self._attempt.run.effects:
@@ -139,20 +139,20 @@ class EarlierSteps:
             place = effect.attempt, effect.finished_at or effect.started_at
             if self._last and (effect.resolved_by or effect.state is not EffectState.COMPLETED):
                 place = self._last
-            yield (step := Step(place, effect.key, effect.name, f"effect {effect.key!r}", minor))
+            yield (step := EarlierStep(place, effect.key, effect.name, f"effect {effect.key!r}", minor))
             if effect.unsettled and effect.key not in self._followed:
                 self._unanswered[effect.key] = step
 
-    def _runs(self, children: list[tuple[StoredSummary, bool]]) -> Iterator[Step]:
+    def _runs(self, children: list[tuple[StoredSummary, bool]]) -> Iterator[EarlierStep]:
         attempt, tasks = self._attempt, cache(registered)
         marks = branch_marks(attempt.run.marks, "inside")
         inside = {run_id for _, _, mark in marks for run_id in (mark.evidence or "").split()}
 
-        def step_of(task: str, run_key: str | None, at: float) -> Step:
+        def step_of(task: str, run_key: str | None, at: float) -> EarlierStep:
             name = tasks()[task].name if task in tasks() else task  # The stored name may be an alias by now.
             key, what = run_step(name, run_key)
             self.runs[key] = self._place(at)
-            return Step(self._last or self.runs[key], key, name, what)
+            return EarlierStep(self._last or self.runs[key], key, name, what)
 
         # ``once`` may have joined a run that another caller had created.
         steps = _in_order(step_of(*joined) for joined in joined_keys(attempt.run.marks))
@@ -174,10 +174,10 @@ class EarlierSteps:
             else:
                 yield step
 
-    def _signals(self) -> Iterator[Step]:
+    def _signals(self) -> Iterator[EarlierStep]:
         for mark in self._attempt.run.marks:
             if mark.kind is MarkKind.SIGNAL:  # It may have arrived before any attempt waited for it.
-                yield Step(self._place(mark.at), what := signal_step(mark.key), "", what, minor=True)
+                yield EarlierStep(self._place(mark.at), what := signal_step(mark.key), "", what, minor=True)
 
     def _place(self, at: float) -> Place:
         """Place a record that doesn't name its attempt."""
@@ -185,7 +185,7 @@ class EarlierSteps:
 
     # --- this attempt's progress ---------------------------------------------------------------
 
-    def ahead(self) -> list[Step]:
+    def ahead(self) -> list[EarlierStep]:
         """Return the steps that this attempt hasn't come past, in order."""
         with self._lock:
             return list(self._ahead.values())
@@ -228,5 +228,5 @@ def _calls_tool(effect: EffectRow) -> bool:
     return by_provider or effect.name.startswith("tool.")
 
 
-def _in_order(steps: Iterable[Step]) -> dict[str, Step]:
+def _in_order(steps: Iterable[EarlierStep]) -> dict[str, EarlierStep]:
     return {step.key: step for step in sorted(steps)}

@@ -28,7 +28,7 @@ from effectlog._core.attempt.writes import post_mark
 from effectlog._core.context import in_task_body
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.determinism.earlier_steps import branch_mark
-from effectlog._core.effects.determinism.fail_over_rule import Decision, Failure, Step, decide
+from effectlog._core.effects.determinism.fail_over_rule import Decision, Failure, LaterStep, decide
 from effectlog._core.effects.determinism.fallbacks import handled_error
 from effectlog._core.effects.determinism.lost_answers import encoded
 from effectlog._core.effects.error_fields import as_raised
@@ -187,7 +187,7 @@ class Refusals:
         self._new: dict[str, list[bytes | None]] = {}
         """The encoded refusals that no step has followed yet."""
         self._first: dict[str, Failure] = {}
-        self._steps: list[Step] = []
+        self._steps: list[LaterStep] = []
         self._raised: WeakValueDictionary[int, _Raised] = WeakValueDictionary()
         """By the error's id."""
         self._latest: _Raised | None = None
@@ -266,7 +266,9 @@ class Refusals:
         with self._lock:
             known = map(self._failure_of, () if handled is None else with_causes(handled))
             handles = [failure.at for failure in known if failure is not None]
-            step = Step(next(self._numbers), key, attempt.body.is_main_caller, handles, site=users_site())
+            step = LaterStep(
+                next(self._numbers), key, attempt.body.is_main_caller, handles, site=users_site()
+            )
             self._steps.append(step)
             marks = self._mark_followed(step)
             self._reached.add(what)
@@ -278,7 +280,7 @@ class Refusals:
                     self._recorded.setdefault(refused, [])
         return marks
 
-    def _mark_followed(self, step: Step) -> list[c.Mark]:
+    def _mark_followed(self, step: LaterStep) -> list[c.Mark]:
         """Record which errors the step may be a reaction to. A sibling's step is none."""
         attempt, marks = self._attempt, []
         own = self._of_task.pop(task, []) if (task := running_task()) else []

@@ -33,7 +33,7 @@ class Failure(NamedTuple):
     """Whether the task has ended over another error, which only arose in this one's handler."""
 
 
-class Step(NamedTuple):
+class LaterStep(NamedTuple):
     """A step of the attempt that may have been applied."""
 
     at: int
@@ -56,7 +56,7 @@ class Decision(NamedTuple):
 
 def decide(
     refusals: Sequence[Failure],
-    steps: Sequence[Step],
+    steps: Sequence[LaterStep],
     ending: Sequence[Failure],
     *,
     strict: bool,
@@ -86,7 +86,7 @@ def decide(
     return Decision(resend, collected, uses_try=left_new or not any(last.replayed for last in ending))
 
 
-def _items(ending: Sequence[Failure], steps: Sequence[Step], strict: bool) -> Iterator[str]:
+def _items(ending: Sequence[Failure], steps: Sequence[LaterStep], strict: bool) -> Iterator[str]:
     """Yield the grouped failures that only other items have followed, and nothing like a refund."""
     uses = Counter(step.site for step in steps)
 
@@ -100,20 +100,20 @@ def _items(ending: Sequence[Failure], steps: Sequence[Step], strict: bool) -> It
     return (one.key for one in ending if one.grouped and one.at > last_other(one.site))
 
 
-def _since(failure: Failure, steps: Sequence[Step]) -> Iterator[Step]:
+def _since(failure: Failure, steps: Sequence[LaterStep]) -> Iterator[LaterStep]:
     """Yield the steps after the failure, other than repeats of its own effect."""
     later = takewhile(lambda step: step.at > failure.at, reversed(steps))
     return (step for step in later if step.key != failure.key)
 
 
-def _was_kept(failure: Failure, steps: Sequence[Step]) -> bool:
+def _was_kept(failure: Failure, steps: Sequence[LaterStep]) -> bool:
     """Whether the task has left the error's handler, taken a step, and only then raised the error."""
     if failure.grouped or not failure.in_body:
         return False
     return any(step.in_body and failure.at not in step.handles for step in _since(failure, steps))
 
 
-def _may_be_replaced(refusal: Failure, steps: Sequence[Step], ending: Collection[int]) -> bool:
+def _may_be_replaced(refusal: Failure, steps: Sequence[LaterStep], ending: Collection[int]) -> bool:
     """Whether a step has followed. An alert about a later error that ends the attempt doesn't count."""
     return refusal.superseded or any(
         not any(at > refusal.at and at in ending for at in step.handles) for step in _since(refusal, steps)

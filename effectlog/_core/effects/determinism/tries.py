@@ -15,7 +15,7 @@ from effectlog._base.printable import effect_command
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.decorators.spec import EffectCall
 from effectlog._core.effects.doubt_policy import stored_contract
-from effectlog._core.effects.replay import next_step
+from effectlog._core.effects.replay import action_for
 from effectlog._core.keys import OtherSecretError, operation_id
 from effectlog.errors import EffectConflict
 from effectlog.store.from_url import store_flag
@@ -63,7 +63,7 @@ def _choose(attempt: Attempt, call: EffectCall) -> EffectCall:
 
 def _differing(attempt: Attempt, effect: EffectRow, call: EffectCall) -> list[str]:
     try:
-        next_step(effect, call, attempt.runtime.seals)
+        action_for(effect, call, attempt.runtime.seals)
     except EffectConflict as error:
         return error.parameters
     except OtherSecretError:

@@ -28,7 +28,7 @@ from effectlog._core.attempt.changed_keys import EarlierRecords
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.registry import declared_effects
 from effectlog._core.decorators.spec import Annotation, EffectCall, EffectSpec, TaskSpec
-from effectlog._core.effects.replay import next_step, recorded_result, released
+from effectlog._core.effects.replay import action_for, recorded_result, released
 from effectlog._core.features.approvals.declared import Approval
 from effectlog._core.features.once.marks import joined_runs
 from effectlog._core.features.undo.declared import undos
@@ -315,7 +315,7 @@ def _call_for(  # noqa: C901, PLR0911
     if own_call.attempt < effect.attempt or own_call.started_at < (effect.finished_at or 0.0):
         return _by_hand(effect, f"the run itself made {own_call.key} before this effect completed"), None
     try:
-        next_step(own_call, call, attempt.runtime.seals)
+        action_for(own_call, call, attempt.runtime.seals)
     except EffectConflict:  # Such as a partial refund.
         return _by_hand(effect, f"the run itself made {own_call.key}, with other arguments"), None
     return None, own_call

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from effectlog._core.effects.determinism.divergence_rule import Intent, Step, missed_steps
+from effectlog._core.effects.determinism.divergence_rule import EarlierStep, Intent, missed_steps
 
 RESEND = {"tried": (1, 5)}
 FOLLOWED = RESEND | {"followed": True}
@@ -39,10 +39,10 @@ CASES = {
 }
 
 
-def step(word: str) -> Step:
+def step(word: str) -> EarlierStep:
     name, _, place = word.partition("@")
     attempt, time = map(int, place.split("."))
-    return Step((attempt, time), word, name.rstrip("?"), word, minor="?" in name)
+    return EarlierStep((attempt, time), word, name.rstrip("?"), word, minor="?" in name)
 
 
 @pytest.mark.parametrize("name", CASES)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from effectlog._core.effects.determinism.fail_over_rule import Failure, Step, decide
+from effectlog._core.effects.determinism.fail_over_rule import Failure, LaterStep, decide
 
 CASES = {
     # What the attempt did, in order. "a!" is a refusal of a, "a?" another error, and "b" an applied step.
@@ -80,7 +80,7 @@ def test_which_effects_are_sent_again(name: str) -> None:
                 refusals.setdefault(key, latest[key])
         else:
             handles = [latest[one].at for one in handlers]
-            steps.append(Step(at, key, "~" not in word, handles, f"{key}?" in history.split()))
+            steps.append(LaterStep(at, key, "~" not in word, handles, f"{key}?" in history.split()))
     ending = [latest[key]._replace(grouped="[" in raised) for key in raised.strip("[]").split()]
     decision = decide([*refusals.values()], steps, ending, strict=False)
     assert " ".join(decision.resend) == expected
@@ -103,6 +103,6 @@ def test_a_group_excuses_only_the_loops_own_steps(
     sites: list[int], in_body: bool, by_default: bool, strictly: bool
 ) -> None:
     failed = [Failure(0, "a", in_body, grouped=True, site=1)]
-    steps = [Step(at, str(at), in_body, site=site) for at, site in enumerate(sites, 1)]
+    steps = [LaterStep(at, str(at), in_body, site=site) for at, site in enumerate(sites, 1)]
     found = [bool(decide(failed, steps, failed, strict=strict).collected) for strict in (False, True)]
     assert found == [by_default, strictly]
