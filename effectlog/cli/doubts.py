@@ -16,8 +16,7 @@ from effectlog._base.validation import MOST
 from effectlog._core.next_step import Need, NextStep
 from effectlog._core.runs.doubts import DoubtFilter, Kind, doubt_filter
 from effectlog._core.runs.situations import served_tasks, steps_of
-from effectlog._tools.operator.doubts import Asked, count_doubts, expected, looked_up
-from effectlog._tools.operator.doubts import ask as look_up_again
+from effectlog._tools.operator.doubts import LookUps, count_doubts, expected, look_up_again, looked_up
 from effectlog._tools.operator.formats import ago, span
 from effectlog._tools.operator.words import error_line
 from effectlog.cli.command import Invocation, View, command, load
@@ -102,11 +101,11 @@ def ask(cli: Invocation, module: str, effect: str, destination: str | None, befo
     until = time_option(before, "--before")
     print_parsed_times(as_json=cli.as_json)
 
-    async def request_look_ups(log: EffectLog) -> tuple[Asked, str]:
+    async def request_look_ups(log: EffectLog) -> tuple[LookUps, str]:
         outcome = await look_up_again(log.run_service, doubt_filter(destination, None, until), effects)
-        if cli.as_json or (outcome.skipped and not outcome.asked):
+        if cli.as_json or (outcome.skipped and not outcome.scheduled):
             return outcome, ""
-        if not outcome.asked:
+        if not outcome.scheduled:
             return outcome, await nothing_found(log)
         workers = await log.run_service.engine.read(served_tasks(log.run_service))
         start = f"effectlog worker {shell_word(module)}{cli.pasteable_store()}"
@@ -114,10 +113,12 @@ def ask(cli: Invocation, module: str, effect: str, destination: str | None, befo
 
     outcome, more = cli.write(request_look_ups)
     if cli.as_json:
-        echo(dumps({"effects": outcome.effects, "asked": outcome.asked, "skipped": dict(outcome.skipped)}))
+        echo(
+            dumps({"effects": outcome.effects, "asked": outcome.scheduled, "skipped": dict(outcome.skipped)})
+        )
         return
     names = ", ".join(map(one_line, outcome.effects))
-    echo(f"{counted(outcome.asked, 'doubt')} of {names} will be looked up by the workers")
+    echo(f"{counted(outcome.scheduled, 'doubt')} of {names} will be looked up by the workers")
     for why, count in outcome.skipped.items():
         echo(f"skipped {count:,}: {one_line(why)}")
     if more:

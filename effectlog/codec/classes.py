@@ -53,7 +53,7 @@ _FIXED += (real_class(date), real_class(datetime), time, timedelta)
 class Form:
     """How the instances of a class are stored as other values, which go through the codec in turn.
 
-    Each function may raise ``RefusalError``. ``encode`` and ``fingerprint`` may return ``NotImplemented``, to
+    Each function may raise ``BadValueError``. ``encode`` and ``fingerprint`` may return ``NotImplemented``, to
     have the value treated as if its class had no form.
     """
 
@@ -134,7 +134,7 @@ def _raw_name(cls: type) -> str:
 
 @lru_cache(maxsize=1024)
 def stored_name(cls: type) -> str:
-    """Return the name to store for ``cls``. Raise RefusalError if the decoder could not find the class."""
+    """Return the name to store for ``cls``. Raise BadValueError if the decoder could not find the class."""
     name = _raw_name(cls)
     found = _registered.get(name) or _imported(name)
     if found is not None and _raw_name(found) == name:
@@ -143,7 +143,7 @@ def stored_name(cls: type) -> str:
         advice = "its class is defined inside a function: move the class to the top of its module"
     else:
         advice = f"its module has no {cls.__qualname__!r} by which it could be found again"
-    raise RefusalError(f"{advice}, or pass it to effectlog's codec.register", type_name(cls))
+    raise BadValueError(f"{advice}, or pass it to effectlog's codec.register", type_name(cls))
 
 
 def known(name: str, annotation: Any) -> type | None:
@@ -152,16 +152,16 @@ def known(name: str, annotation: Any) -> type | None:
 
 
 def find(name: str, annotation: Any) -> type:
-    """Return the class stored under ``name``. Raise RefusalError if it is unknown or not storable."""
+    """Return the class stored under ``name``. Raise BadValueError if it is unknown or not storable."""
     cls = known(name, annotation)
     if cls is None:
-        raise RefusalError(
+        raise BadValueError(
             f"no class {name!r} is known in this process: import its module, name it in the function's"
             " annotations, or pass it to effectlog's codec.register",
             name,
         )
     if not is_storable(cls):
-        raise RefusalError("it is not a dataclass, enum, named tuple, pydantic model or Struct here", name)
+        raise BadValueError("it is not a dataclass, enum, named tuple, pydantic model or Struct here", name)
     return cls
 
 
@@ -261,7 +261,7 @@ def field_names(cls: Any) -> tuple[str, ...]:
         return tuple(cls.__struct_fields__)
     if cls.__new__ is not object.__new__:
         reason = f"its class has its own __new__, so fields can't rebuild it: {REGISTER}"
-        raise RefusalError(reason, type_name(cls))
+        raise BadValueError(reason, type_name(cls))
     if is_pydantic(cls):
         return tuple(cls.__pydantic_fields__)
     return tuple(field.name for field in dataclasses.fields(cls))
@@ -271,7 +271,7 @@ def rebuild(cls: type, state: State) -> Any:
     """Create an instance of ``cls`` from stored state. Fields added to the class since get their defaults."""
     gone = state.fields.keys() - set(field_names(cls))
     if gone:
-        raise RefusalError(
+        raise BadValueError(
             f"the stored object has fields that its class no longer has: {sorted(gone)}", type_name(cls)
         )
     if issubclass(cls, msgspec.Struct):
@@ -315,20 +315,20 @@ def _pydantic_defaults(cls: Any, state: State) -> dict[str, Any]:
     return defaults
 
 
-def _added(cls: type, field: str) -> RefusalError:
-    return RefusalError(
+def _added(cls: type, field: str) -> BadValueError:
+    return BadValueError(
         f"the stored object lacks the field {field!r}; give the field a default", type_name(cls)
     )
 
 
 # --- Refusing a value ---------------------------------------------------------------------------------------
-# The public functions convert ``RefusalError`` to ``EncodingError`` or ``DecodingError``. The path is built
+# The public functions convert ``BadValueError`` to ``EncodingError`` or ``DecodingError``. The path is built
 # while the exception propagates, so valid values pay nothing for path tracking.
 
 _SHOWN_PARTS = 12
 
 
-class RefusalError(Exception):
+class BadValueError(Exception):
     """A value can't be encoded or decoded. ``parts`` is the path to the value, innermost segment first."""
 
     def __init__(self, reason: str, type_name: str, *, unknown_tag: bool = False) -> None:
@@ -338,7 +338,7 @@ class RefusalError(Exception):
         self.unknown_tag = unknown_tag
         self.parts: list[str] = []
 
-    def under(self, part: str) -> RefusalError:
+    def under(self, part: str) -> BadValueError:
         """Add the enclosing container's path segment and return this error."""
         self.parts.append(part)
         return self

@@ -21,7 +21,7 @@ import msgspec
 from effectlog._base.written_numbers import Written
 from effectlog.codec.classes import (
     REGISTER,
-    RefusalError,
+    BadValueError,
     classes_in,
     field_names,
     is_namedtuple,
@@ -383,7 +383,7 @@ def _members(value: dict[str, Any], model: Any) -> Mapping[str, Any]:
 def plain(value: object, what: str) -> Any:
     """Convert ``value`` to JSON values in deterministic order. An EncodingError is prefixed with ``what``."""
     try:
-        with suppress(RefusalError):  # Check only for repeated parts, which ``to_builtins`` would expand.
+        with suppress(BadValueError):  # Check only for repeated parts, which ``to_builtins`` would expand.
             Tagger(canonical=True).tag(value)
         # Keep an entered number that a float would round as a Decimal. A float field would refuse a string.
         value, kept = (numbers_like(value), (Decimal,)) if has_digits(value) else (value, None)

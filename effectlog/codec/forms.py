@@ -106,7 +106,7 @@ def for_first_caller(value: T, copy: T) -> T:
         elif issubclass(cls, (list, tuple, set, frozenset)):
             waiting += part
         elif classes.is_record(cls):
-            with suppress(classes.RefusalError):  # A custom codec has stored it.
+            with suppress(classes.BadValueError):  # A custom codec has stored it.
                 state = classes.state_of(part)
                 waiting += (state.fields, state.others)
     return copy

@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import Any
 from urllib.parse import urlsplit
 
-from effectlog.codec.classes import Form, RefusalError, type_name
+from effectlog.codec.classes import BadValueError, Form, type_name
 
 
 def is_credential(header: object) -> bool:
@@ -38,7 +38,7 @@ def _encode(response: Any) -> dict[str, Any]:
     if held.get("_content", False) is False and (is_httpx or response.raw is not None):
         load = "`.read()` or `await .aread()`" if is_httpx else "`.content`"
         reason = f"its body is a stream that is not loaded: use {load} first, or return what you need of it"
-        raise RefusalError(reason, type_name(type(response)))
+        raise BadValueError(reason, type_name(type(response)))
     request = held.get("_request" if is_httpx else "request")
     headers = response.headers.multi_items() if is_httpx else response.headers.items()
     body, seconds = response.content or b"", 0.0

@@ -52,7 +52,7 @@ import msgspec
 from effectlog._base.model import OwnError
 from effectlog._base.validation import OversizedError
 from effectlog.codec import classes, forms
-from effectlog.codec.classes import RefusalError, item, reason_against, shown, type_name
+from effectlog.codec.classes import BadValueError, item, reason_against, shown, type_name
 from effectlog.errors import DecodingError, EncodingError
 
 T = TypeVar("T", datetime, time)
@@ -119,7 +119,7 @@ class JsonCodec:
         try:
             node = _read(data)
             return _Untagger(annotation).untag(node) if _TAG_BYTES in data else node
-        except RefusalError as refusal:
+        except BadValueError as refusal:
             raise DecodingError(
                 f"a stored {refusal.type_name} can't be rebuilt: {refusal.reason} (at value{refusal.path})",
                 path=refusal.path,
@@ -214,7 +214,7 @@ def fingerprint(value: object, *, root: str = "value", whole: bool = False) -> s
 
 
 def _encoding_error(error: Exception, value: object, root: str) -> EncodingError:
-    refused = error if isinstance(error, RefusalError) else RefusalError(str(error), type_name(type(value)))
+    refused = error if isinstance(error, BadValueError) else BadValueError(str(error), type_name(type(value)))
     if isinstance(error, RecursionError):
         refused.reason = "the call stack is too deep to encode it here"
     too_deep = refused.reason == _TOO_DEEP or isinstance(error, RecursionError)
@@ -255,7 +255,7 @@ class Tagger:
         return tagged
 
     def tag(self, value: Any, depth: int = MAX_DEPTH) -> Any:
-        """Convert ``value`` to plain JSON values. Raise ``RefusalError`` if it can't be stored."""
+        """Convert ``value`` to plain JSON values. Raise ``BadValueError`` if it can't be stored."""
         kind = type(value)
         if kind is str and len(value) < _SHORT and value.isascii():  # Fast paths for the most common values.
             self._size += len(value)
@@ -288,7 +288,7 @@ class Tagger:
         try:
             for part in value:
                 tagged.append(self.tag(part, depth - 1))  # noqa: PERF401 - len(tagged) locates an error
-        except RefusalError as refusal:
+        except BadValueError as refusal:
             raise refusal.under(f"[{len(tagged)}]") from None
         return tagged
 
@@ -298,7 +298,7 @@ class Tagger:
         for part in value:
             try:
                 tagged.append(self.tag(part, depth - 1))
-            except RefusalError as refusal:
+            except BadValueError as refusal:
                 raise refusal.under("{" + shown(part) + "}") from None
         self._sorts.append(partial(tagged.sort, key=to_sorted_ascii))
         return tagged
@@ -313,7 +313,7 @@ class Tagger:
         for key, part in value.items():
             try:
                 tagged[key] = self.tag(part, depth - 1)
-            except RefusalError as refusal:
+            except BadValueError as refusal:
                 raise refusal.under(item(key)) from None
         return tagged
 
@@ -323,7 +323,7 @@ class Tagger:
         for key, part in value.items():
             try:
                 pairs.append([self.tag(key, depth - 1), self.tag(part, depth - 1)])
-            except RefusalError as refusal:
+            except BadValueError as refusal:
                 raise refusal.under(item(key)) from None
         if self._canonical:
             self._sorts.append(partial(_sort_pairs, pairs))
@@ -333,7 +333,7 @@ class Tagger:
         factory = value.default_factory
         name = getattr(factory, "__name__", "") if factory is not None else None
         if name is not None and _FACTORIES.get(name) is not factory:
-            raise RefusalError(
+            raise BadValueError(
                 "its default factory can't be stored; use a builtin type or return dict(...)", "defaultdict"
             )
         return {TAG: "defaultdict", "f": name, "v": self.pairs(value, depth)}
@@ -355,7 +355,7 @@ class Tagger:
         if isinstance(value, tuple) and classes.is_namedtuple(cls) and not getattr(value, "__dict__", None):
             return {TAG: "namedtuple", "c": self._name(cls), "v": self.items(value, depth)}
         if not classes.is_record(cls):
-            raise RefusalError(reason_against(value), type_name(cls))
+            raise BadValueError(reason_against(value), type_name(cls))
         state = classes.state_of(value)
         tagged = {TAG: "object", "c": self._name(cls), "v": self._attributes(state.fields, depth)}
         others = state.undeclared if self._canonical else state.others
@@ -368,10 +368,10 @@ class Tagger:
         cls = type(value)
         try:
             stored = ((self._canonical and form.fingerprint) or form.encode)(value)
-        except (RefusalError, RecursionError):
+        except (BadValueError, RecursionError):
             raise
         except Exception as error:
-            raise RefusalError(f"encoding it raised {shown(error, 300)}", type_name(cls)) from error
+            raise BadValueError(f"encoding it raised {shown(error, 300)}", type_name(cls)) from error
         if stored is NotImplemented:
             return stored
         if form.decode is None:
@@ -386,7 +386,7 @@ class Tagger:
         for name, part in held.items():
             try:
                 tagged[name] = self.tag(part, depth - 1)
-            except RefusalError as refusal:
+            except BadValueError as refusal:
                 raise refusal.under(f".{name}") from None
         return tagged
 
@@ -407,7 +407,7 @@ _TOO_DEEP = f"it is nested more than {MAX_DEPTH} levels deep, or contains itself
 
 def _check_depth(value: object, depth: int) -> None:
     if depth <= 0:
-        raise RefusalError(_TOO_DEEP, type_name(type(value)))
+        raise BadValueError(_TOO_DEEP, type_name(type(value)))
 
 
 def _text(value: str) -> Any:
@@ -470,7 +470,7 @@ def _member(value: Enum) -> Any:
     if isinstance(value, Flag):
         return _integer(value.value, 0)
     if type(value).__members__.get(value.name) is not value:
-        raise RefusalError("it isn't a named member of its enum", type_name(type(value)))
+        raise BadValueError("it isn't a named member of its enum", type_name(type(value)))
     return value.name
 
 
@@ -486,7 +486,7 @@ class _Untagger:
         """How many parts have become a ``StoredValue``, which no form's ``decode`` expects."""
 
     def untag(self, node: Any) -> Any:
-        """Decode ``node``. Raises ``RefusalError``, or any other exception if the node is damaged."""
+        """Decode ``node``. Raises ``BadValueError``, or any other exception if the node is damaged."""
         if type(node) is list:
             return self._items(node)
         if type(node) is not dict:
@@ -497,7 +497,7 @@ class _Untagger:
         build = _BUILDERS.get(name) if isinstance(name, str) else None
         if build is None:
             reason = f"its kind {name!r} is unknown; did a newer effectlog write it?"
-            raise RefusalError(reason, "value", unknown_tag=True)
+            raise BadValueError(reason, "value", unknown_tag=True)
         return build(self, node)
 
     def _items(self, nodes: list[Any]) -> list[Any]:
@@ -505,7 +505,7 @@ class _Untagger:
         try:
             for node in nodes:
                 values.append(self.untag(node))  # noqa: PERF401 - len(values) locates an error
-        except RefusalError as refusal:
+        except BadValueError as refusal:
             raise refusal.under(f"[{len(values)}]") from None
         return values
 
@@ -514,7 +514,7 @@ class _Untagger:
         for name, node in nodes.items():
             try:
                 values[name] = self.untag(node)
-            except RefusalError as refusal:
+            except BadValueError as refusal:
                 raise refusal.under(segment(name)) from None
         return values
 
@@ -524,13 +524,13 @@ class _Untagger:
             key = self.untag(key_node)
             try:
                 values[key] = self.untag(value_node)
-            except RefusalError as refusal:
+            except BadValueError as refusal:
                 raise refusal.under(item(key)) from None
         return values
 
     def items(self, node: dict[str, Any]) -> list[Any]:
         if type(node["v"]) is not list:
-            raise RefusalError("the stored form is damaged: a list was expected", "value")
+            raise BadValueError("the stored form is damaged: a list was expected", "value")
         return self._items(node["v"])
 
     def enum(self, node: dict[str, Any]) -> Any:
@@ -540,14 +540,14 @@ class _Untagger:
             return cls(self.untag(node["v"]))
         member = cls.__members__.get(node["v"])
         if member is None:
-            raise RefusalError(f"the enum has no member {node['v']!r} any more", type_name(cls))
+            raise BadValueError(f"the enum has no member {node['v']!r} any more", type_name(cls))
         return member
 
     def namedtuple(self, node: dict[str, Any]) -> Any:
         cls = self._find(node, tuple)
         items = self.items(node)
         if not classes.is_namedtuple(cls) or len(items) != len(cls._fields):
-            raise RefusalError(f"{len(items)} stored items don't fit the class's fields", type_name(cls))
+            raise BadValueError(f"{len(items)} stored items don't fit the class's fields", type_name(cls))
         return tuple.__new__(cls, items)
 
     def object(self, node: dict[str, Any]) -> Any:
@@ -566,7 +566,7 @@ class _Untagger:
             self._left_stored += 1
             return StoredValue(name, forms.readable(name, stored))
         if form is None or form.decode is None:
-            raise RefusalError(
+            raise BadValueError(
                 "this process lacks the class or its decode=: import its library at the top of a module, not "
                 "inside a function, and any module that passes the class to effectlog.codec.register",
                 name,
@@ -574,15 +574,15 @@ class _Untagger:
             )
         try:
             return form.decode(cls, stored)
-        except (RefusalError, DecodingError):
+        except (BadValueError, DecodingError):
             raise
         except Exception as error:  # The bytes are whole, so other code may still decode them.
-            raise RefusalError(f"decoding it raised {shown(error, 300)}", name) from error
+            raise BadValueError(f"decoding it raised {shown(error, 300)}", name) from error
 
     def _find(self, node: dict[str, Any], base: type) -> Any:
         cls = classes.find(node["c"], self._annotation)
         if not issubclass(cls, base):
-            raise RefusalError(f"the class is not a subclass of {base.__name__} any more", type_name(cls))
+            raise BadValueError(f"the class is not a subclass of {base.__name__} any more", type_name(cls))
         return cls
 
 
@@ -649,7 +649,9 @@ def _zone_parts(zone: tzinfo) -> dict[str, Any]:
         return {"zone": zone.key}
     offset = zone.utcoffset(None)
     if offset is None or isinstance(zone, ZoneInfo):
-        raise RefusalError("its time zone can't be found again; use zoneinfo.ZoneInfo", type_name(type(zone)))
+        raise BadValueError(
+            "its time zone can't be found again; use zoneinfo.ZoneInfo", type_name(type(zone))
+        )
     name = zone.tzname(None)
     if name is None or name == timezone(offset).tzname(None):
         return {"offset": offset // _MICROSECOND}

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from effectlog.codec.classes import REGISTER, Form, RefusalError, is_record, type_name
+from effectlog.codec.classes import REGISTER, BadValueError, Form, is_record, type_name
 
 # The builtin's own methods read and fill an instance, because a subclass may override any of them.
 _CONTENT: dict[type, Callable[[Any], Any]] = {
@@ -39,7 +39,7 @@ def subclass_form(cls: type) -> Form | None:
             reason = (
                 f"it has attributes that a plain {base.__name__} lacks: pass its content alone, or {REGISTER}"
             )
-            raise RefusalError(reason, type_name(cls))
+            raise BadValueError(reason, type_name(cls))
         return _CONTENT[base](value)
 
     def decode(cls: Any, stored: Any) -> Any:
@@ -60,7 +60,7 @@ def subclass_form(cls: type) -> Form | None:
 
 def _as_text(value: Any) -> str:
     if type(value)(text := str(value)) != value:
-        raise RefusalError(
+        raise BadValueError(
             f"its text doesn't restore it: use `str(...)`, or {REGISTER}", type_name(type(value))
         )
     return text
@@ -75,7 +75,7 @@ TEXT_WITH_CODE = Form(lambda text: [str.__str__(text), text.code], lambda cls, o
 def _translated(value: Any) -> str:
     # Until it gets its number, the result of ``ngettext_lazy`` is true but has no text.
     if not hasattr(value, "casefold") or (not (text := str(value)) and value):
-        raise RefusalError("it is lazy and has no text yet: use the value that it stands for", "lazy object")
+        raise BadValueError("it is lazy and has no text yet: use the value that it stands for", "lazy object")
     return text
 
 

@@ -88,7 +88,7 @@ class Visitor:
         """Return the visitor's name, or raise HTTPException 403 if the action is not allowed."""
         if who := await self.name_for(action, name):
             return who
-        raise self._refusal(action, name)
+        raise self._forbidden(action, name)
 
     async def run(self, run_id: str) -> StoredRun:
         """Load a run. The caller must still check the visitor's permissions for that run.
@@ -109,9 +109,9 @@ class Visitor:
         if not await self.may(Action.LOOK, run.row.task):
             await self.require(Action.LOOK)
             raise not_found(run.row.id)
-        raise self._refusal(action, name)
+        raise self._forbidden(action, name)
 
-    def _refusal(self, action: Action, name: str) -> HTTPException:
+    def _forbidden(self, action: Action, name: str) -> HTTPException:
         if action in self._off:
             how = "extra_actions= of asgi(), or EXTRA_ACTIONS in Django's settings.EFFECTLOG"
             return HTTPException(403, f"The action {action.value} is off. To offer it, add it to {how}.")

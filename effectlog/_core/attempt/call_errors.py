@@ -31,7 +31,7 @@ class CallErrors(Struct):
     That transaction would block the attempt's end too, whichever stop came first.
     """
     refusals: Any = None
-    """The ``Refusals`` of ``determinism/fail_over.py``, once an effect has raised an error."""
+    """The ``CaughtErrors`` of ``determinism/fail_over.py``, once an effect has raised an error."""
     kept_failures: list[tuple[str, str, str]] = []
     """The call, task and id of each inner run that isn't restarted, because its error is recorded."""
     restarts: dict[str, bool] = {}

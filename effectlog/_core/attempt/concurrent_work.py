@@ -207,7 +207,7 @@ async def result_of(attempt: Attempt, key: str, call: Callable[[], Awaitable[Any
     if on_own_loop or not attempt.host.is_worker:  # No worker drains this loop.
         outlive_main(request, partial(_due_at, attempt, key), always=on_own_loop)
     attempt.calls.own_request(key, request)
-    over = Waiter()
+    over = CallerFuture()
     request.add_done_callback(over.request_done)
     try:
         await over
@@ -230,7 +230,7 @@ async def result_of(attempt: Attempt, key: str, call: Callable[[], Awaitable[Any
     return await request
 
 
-class Waiter(asyncio.Future[None]):
+class CallerFuture(asyncio.Future[None]):
     """The future that an effect's caller awaits. It records what cancelled it."""
 
     in_time_limit = False
@@ -283,7 +283,9 @@ _deferred: ContextVar[tuple[asyncio.Task[Any], int] | None] = ContextVar("effect
 """A cancelled task and its count of cancellations. Threads and tasks that it still starts inherit this."""
 
 
-def instead_of(attempt: Attempt, cancelled: asyncio.CancelledError, waiter: Waiter) -> BaseException | None:
+def instead_of(
+    attempt: Attempt, cancelled: asyncio.CancelledError, waiter: CallerFuture
+) -> BaseException | None:
     """Return what to raise in a caller whose call has returned, or None if it gets its result first."""
     if attempt.body.interrupted or attempt.body_is_over:
         return cancelled  # No effect starts any more.

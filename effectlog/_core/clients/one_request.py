@@ -131,12 +131,12 @@ class Sending:
                 if first is None or first.was_login_of(request):
                     for sent in sites.values():
                         if sent.lost:  # Failing over to another site could make the payment twice.
-                            raise self._refusal(self._here, sent)
+                            raise self._conflict(self._here, sent)
                     request.login = first
                     first = sites[site] = request
                 if first.login is None or not first.login.is_like(request):
                     if not first.is_like(request):
-                        raise self._refusal(self._here, first)
+                        raise self._conflict(self._here, first)
                     first.times, self._first = first.times + 1, first
             if not self.reads_body:
                 reader = _BodyReader(self)
@@ -182,18 +182,18 @@ class Sending:
             if first.body is None:
                 first.body = body
             elif first.body != body:
-                raise self._refusal(self._here, first)
+                raise self._conflict(self._here, first)
 
     def boundary(self) -> bytes:
         """Return the multipart boundary, which clients randomize per request; empty if not multipart."""
         found = _BOUNDARY.search(str(self._headers.get("Content-Type") or ""))
         return found[1].encode() if found else b""
 
-    def _refusal(self, here: Request, first: _FirstRequest) -> EffectConflict:
+    def _conflict(self, here: Request, first: _FirstRequest) -> EffectConflict:
         second = str(self._request)
         if second == str(first):
             second += " with other content"
-        return _refusal(here, str(first), second, "a key header")
+        return _conflict(here, str(first), second, "a key header")
 
 
 def check_stamped(here: Request, mail: str, content: bytes) -> None:
@@ -202,10 +202,10 @@ def check_stamped(here: Request, mail: str, content: bytes) -> None:
         first, known = here.stamped = here.stamped or (mail, content)
         if known != content:
             other = " with other content" if mail == first else ""
-            raise _refusal(here, first, mail + other, "a Message-ID")
+            raise _conflict(here, first, mail + other, "a Message-ID")
 
 
-def _refusal(here: Request, first: str, second: str, place: str) -> EffectConflict:
+def _conflict(here: Request, first: str, second: str, place: str) -> EffectConflict:
     """Build the error for a second request, and record it in case the effect's function catches it."""
     error = EffectConflict(
         f"this effect sends {first} under its operation id, so {second} was not sent: with the same id it "

@@ -30,7 +30,7 @@ from typing import Literal
 from msgspec import Struct
 
 from effectlog._base.contract import Verdict
-from effectlog._core.clients.stripe_refusals import Refusal
+from effectlog._core.clients.stripe_refusals import StripeVerdict
 
 
 class Facts(Struct, frozen=True, kw_only=True):
@@ -45,7 +45,7 @@ class Facts(Struct, frozen=True, kw_only=True):
     """Whether ``not_applied=`` names it, or the contract knows it as a refusal."""
     lasting: bool = False
     """Whether it refuses a message for what is in it, so that a retry would be refused too."""
-    by_stripe: Refusal | None = None
+    by_stripe: StripeVerdict | None = None
     """What the responses to Stripe's SDK prove."""
     repeated: int = 0
     """Its status, if Stripe has only repeated what it stores under the operation's key."""

@@ -97,7 +97,7 @@ class Changes:
             self.notify_all()
 
 
-class Waiter(Recipient):
+class EndWaiter(Recipient):
     """One caller that waits, on its own event loop, for a run to end."""
 
     run_id: str
@@ -105,13 +105,13 @@ class Waiter(Recipient):
     """A sequence number. A waiter must not receive the result of a read that began before it arrived."""
 
 
-class Waiters:
+class EndWaiters:
     """The waiters registered since the store was opened. Each is notified exactly once. Thread-safe."""
 
     def __init__(self) -> None:
         # Reentrant, because garbage collection may discard a waiter while this thread holds the lock.
         self._lock = threading.RLock()
-        self._of: dict[str, dict[int, Waiter]] = {}
+        self._of: dict[str, dict[int, EndWaiter]] = {}
         self._unread: dict[str, None] = {}
         self._error: Callable[[], BaseException] | None = None
         self.newest = 0
@@ -120,18 +120,18 @@ class Waiters:
     def __bool__(self) -> bool:
         return bool(self._of)
 
-    def add(self, run_id: str, future: asyncio.Future[RunEnd | None]) -> Waiter:
+    def add(self, run_id: str, future: asyncio.Future[RunEnd | None]) -> EndWaiter:
         """Register a waiter, and queue its run to be read from the store."""
         with self._lock:
             if self._error is not None:
                 raise self._error()
             self.newest += 1
-            waiter = Waiter(run_id, self.newest, future=future)
+            waiter = EndWaiter(run_id, self.newest, future=future)
             self._of.setdefault(run_id, {})[waiter.number] = waiter
             self._unread[run_id] = None
         return waiter
 
-    def discard(self, waiter: Waiter) -> None:
+    def discard(self, waiter: EndWaiter) -> None:
         """Remove a waiter, whether or not it was notified."""
         with self._lock:
             waiting = self._of.get(waiter.run_id, {})
@@ -211,7 +211,7 @@ class EndWatch:
         soon: Callable[[Callable[[], None]], None],
         note: Callable[[StoreError], None],
     ) -> None:
-        self.waiters = Waiters()
+        self.waiters = EndWaiters()
         self._store = store
         self._changes = changes
         self._soon = soon

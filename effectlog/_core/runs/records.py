@@ -31,7 +31,7 @@ from effectlog._core.features.approvals.answers import KINDS as QUESTION_KINDS
 from effectlog._core.features.approvals.answers import question_records
 from effectlog.clock import utc
 from effectlog.codec import Codec, JsonCodec, StoredValue, decode_to_show
-from effectlog.codec.classes import RefusalError
+from effectlog.codec.classes import BadValueError
 from effectlog.codec.forms import content_of, readable
 from effectlog.codec.named import NAME_IT, OTHER_CODEC
 from effectlog.errors import DecodingError
@@ -184,7 +184,7 @@ def codec_warning(run: StoredRun, codec: Codec) -> str | None:
     try:
         decode_to_show(codec, run.args)
     except Exception as error:
-        if not isinstance(error.__context__, RefusalError):  # That only lacks a class.
+        if not isinstance(error.__context__, BadValueError):  # That only lacks a class.
             return (
                 f"this process can't read the arguments of run {run.row.id}, so the value that it stores may be "
                 f"unencrypted, or unreadable for workers; {NAME_IT}"

@@ -48,11 +48,11 @@ _WHY_NOT = {
 }
 
 
-class Asked(Struct):
+class LookUps(Struct):
     """The number of doubts scheduled for another look-up, and the number skipped for each reason."""
 
     effects: tuple[str, ...]
-    asked: int = 0
+    scheduled: int = 0
     skipped: Counter[str] = field(default_factory=Counter)
 
 
@@ -76,9 +76,9 @@ def looked_up(name: str) -> tuple[str, ...]:
     return names
 
 
-async def ask(log: RunService, wanted: DoubtFilter, effects: tuple[str, ...]) -> Asked:
+async def look_up_again(log: RunService, wanted: DoubtFilter, effects: tuple[str, ...]) -> LookUps:
     """Schedule another look-up for each matching doubt of these effects, and reset its look-up budget."""
-    counts = Asked(effects)
+    counts = LookUps(effects)
     # List all doubts first, because a resumed run's doubt could appear again on a later page.
     found = [doubt async for doubt in doubts(log, wanted) if doubt.effect.name in effects]
     for start in range(0, len(found), _AT_A_TIME):
@@ -88,7 +88,7 @@ async def ask(log: RunService, wanted: DoubtFilter, effects: tuple[str, ...]) ->
             if isinstance(outcome, c.Refused):
                 counts.skipped[_why_skipped(outcome)] += 1
             else:
-                counts.asked += 1
+                counts.scheduled += 1
     return counts
 
 

@@ -146,7 +146,7 @@ def read_duration(typed: str) -> timedelta:
     """Parse numbers with units (largest unit first) or an ISO 8601 duration, or raise ConfigurationError."""
     found = _duration(visible(typed))
     if found is None:
-        raise _refusal(typed, "is not a duration", _DURATIONS)
+        raise _invalid(typed, "is not a duration", _DURATIONS)
     return found
 
 
@@ -177,14 +177,14 @@ def read_moment(typed: str, now: datetime) -> tuple[datetime, str]:
             if time.tzinfo is None:
                 return time.replace(tzinfo=UTC), "a time without an offset is UTC"
             return time.astimezone(UTC), ""
-    raise _refusal(typed, "is neither a duration nor a time", f"{_DURATIONS} (that long ago), or as {_TIMES}")
+    raise _invalid(typed, "is neither a duration nor a time", f"{_DURATIONS} (that long ago), or as {_TIMES}")
 
 
 def read_time_with_offset(typed: str) -> datetime:
     """Parse a time with an explicit offset or UTC suffix, or raise ConfigurationError."""
     time = iso_time(visible(typed))
     if time is None or time.tzinfo is None:
-        raise _refusal(typed, "is not a time with an offset", _TIMES.partition(" ")[2])
+        raise _invalid(typed, "is not a time with an offset", _TIMES.partition(" ")[2])
     return time
 
 
@@ -205,6 +205,6 @@ def iso_time(text: str) -> datetime | None:
     return None
 
 
-def _refusal(typed: str, problem: str, spellings: str) -> ConfigurationError:
+def _invalid(typed: str, problem: str, spellings: str) -> ConfigurationError:
     cause = next((f": {cause}" for form, cause in _CAUSES.items() if re.search(form, visible(typed))), "")
     return ConfigurationError(f"{shown(typed)} {problem}{cause}; write it as {spellings}")

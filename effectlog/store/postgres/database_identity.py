@@ -42,6 +42,6 @@ class Database:
 
 async def which_database(connection: Querying, sql: Mapping[str, str]) -> Database:
     """Query the database's identity in the current transaction. Missing privileges cause no error."""
-    ((name, oid, runs, may_ask, started),) = await connection.fetch(sql["which_database"])
-    cluster = (await connection.fetch(sql["which_cluster"]))[0][0] if may_ask else None
+    ((name, oid, runs, may_read_cluster, started),) = await connection.fetch(sql["which_database"])
+    cluster = (await connection.fetch(sql["which_cluster"]))[0][0] if may_read_cluster else None
     return Database(name, oid, runs, cluster, started)

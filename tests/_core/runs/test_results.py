@@ -17,7 +17,7 @@ from support.polling import eventually
 
 from effectlog import EffectLog, Retry, RunCancelled, RunFailed, RunNotFound, StoreError, durable_task
 from effectlog._core.engine import run_ends
-from effectlog._core.engine.run_ends import Waiters
+from effectlog._core.engine.run_ends import EndWaiters
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.protocol import Store
 from effectlog.store.rows import RunEnd
@@ -82,7 +82,7 @@ def elsewhere(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[], St
     return lambda: PostgresStore(url, schema=schema)
 
 
-def waiters(log: EffectLog) -> Waiters:
+def waiters(log: EffectLog) -> EndWaiters:
     return log._engine._ends.waiters
 
 

@@ -50,7 +50,7 @@ async def check_effect(call: CallState) -> None:
     check_request(call)
     attempt, key, spec, effect = call.attempt, call.call.key, call.spec, call.effect
     tried = None if effect is None else (effect.attempt, effect.started_at)
-    harmless = spec.after_doubt or spec.only_asks
+    harmless = spec.after_doubt or spec.is_model_request
     missed = [] if harmless else await _missed(attempt, key, spec.name, tried, spec.is_async)
     asks = _to_approve(attempt, key, what := f"effect {key!r}", missed)
     if asks and effect is not None and effect.unsettled:

@@ -106,7 +106,7 @@ def load_refusals(attempt: Attempt) -> None:
     """Prepare the attempt to replay what earlier attempts have recorded."""
     if refused := {effect.key for effect, _, _ in _still_replayed(attempt.run)}:
         recorded = recorded_refusals(attempt.run)
-        attempt.errors.refusals = Refusals(attempt, recorded, overruled=refused - recorded.keys())
+        attempt.errors.refusals = CaughtErrors(attempt, recorded, overruled=refused - recorded.keys())
 
 
 def check_request(call: CallState) -> None:
@@ -143,13 +143,13 @@ def note_error(call: CallState, error: Exception) -> object:
     if attempt.journal.earlier_steps is not None and call.effect is not None and call.effect.unsettled:
         attempt.journal.earlier_steps.note_doubt(call.call.key)
     with _creating:
-        attempt.errors.refusals = refusals = attempt.errors.refusals or Refusals(attempt, {})
+        attempt.errors.refusals = refusals = attempt.errors.refusals or CaughtErrors(attempt, {})
     return refusals.note_error(call, error, None)
 
 
 def note_step(attempt: Attempt, what: str) -> list[c.Mark]:
     """Submit the new refusals ahead of a run or a wait that may replace them. Return their marks."""
-    refusals: Refusals | None = attempt.errors.refusals
+    refusals: CaughtErrors | None = attempt.errors.refusals
     return refusals.note_step(what, None) if refusals is not None and in_task_body() else []
 
 
@@ -167,7 +167,7 @@ class _Raised:
     """The record from which the error was rebuilt."""
 
 
-class Refusals:
+class CaughtErrors:
     """One attempt's failures and steps. An attempt has it only after an error or with a recorded refusal."""
 
     def __init__(
