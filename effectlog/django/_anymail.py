@@ -13,6 +13,7 @@ from effectlog.clients.failures import NOT_SENT
 from effectlog.destinations.responses import read_answer
 from effectlog.errors import CodecUnavailable, EncodingError
 from effectlog.store import commands as c
+from effectlog.store import mark_forms as forms
 from effectlog.store.rows import MarkRow
 
 _REFUSALS = set(range(400, 500)) - {408, 409}
@@ -51,15 +52,15 @@ def was_accepted(message: Any) -> bool:
     return bool(set(statuses) - {"invalid", "rejected"})
 
 
-def _mark_key(attempt: Attempt, key: str) -> str:
-    return f"mail_status/{attempt.journal[key].operation_id}/{attempt.journal[key].requests}"
+def _mark_id(attempt: Attempt, key: str) -> tuple[MarkKind, str]:
+    return forms.MAIL_STATUS.id(attempt.journal[key].operation_id, attempt.journal[key].requests)
 
 
 def keep_status(attempt: Attempt, key: str, status: Any) -> None:
     """Store the status in a mark, because builds of 0.1 need the effect's result to be a count."""
     rows = [[str(address), one.message_id, one.status] for address, one in status.recipients.items()]
     with suppress(EncodingError, CodecUnavailable):  # The mail has gone, so its status must not fail it.
-        mark = attempt.run_id, MarkKind.DOUBT, _mark_key(attempt, key)
+        mark = attempt.run_id, *_mark_id(attempt, key)
         data = attempt.runtime.stored(rows, "the status takes", path="anymail_status")
         post_mark(attempt, c.Mark(*mark, value=data, fence=attempt.fence))
         attempt.marks.learn(MarkRow(*mark, data, 0.0))
@@ -68,7 +69,7 @@ def keep_status(attempt: Attempt, key: str, status: Any) -> None:
 def recorded_status(attempt: Attempt, key: str, addresses: list[str]) -> Any:
     """Return the recorded status. It is "unknown" if an operator or version 0.1 settled the mail."""
     rows = [(address, None, "unknown") for address in addresses]
-    if mark := attempt.marks.rows.get((MarkKind.DOUBT, _mark_key(attempt, key))):
+    if mark := attempt.marks.rows.get(_mark_id(attempt, key)):
         rows = attempt.runtime.codec.decode(mark.value or b"")
     return status_of(rows)
 

@@ -18,6 +18,7 @@ from effectlog._core.attempt.stop import Cancelled, Lost
 from effectlog._core.engine.batches import Resolve, Submission
 from effectlog.errors import EffectLogControl
 from effectlog.store import commands as c
+from effectlog.store import mark_forms as forms
 from effectlog.store.rows import EffectRow
 from effectlog.store.rules.late_outcomes import late_outcome_of
 
@@ -95,7 +96,7 @@ def post_mark(
     attempt: Attempt, command: c.Mark, receipt: Receipt | None = None, *, acts: bool = True
 ) -> None:
     """Submit a mark ahead of later writes, without waiting. If it can't be recorded, the attempt is lost."""
-    if acts and command.kind not in (MarkKind.RESULT, MarkKind.DOUBT):
+    if acts and command.kind not in (MarkKind.RESULT, forms.NOTE):
         record_failures(attempt)
 
     def recorded(outcomes: list[c.Outcome] | None, error: BaseException | None) -> list[asyncio.Future[Any]]:

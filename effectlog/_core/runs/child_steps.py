@@ -19,20 +19,21 @@ from effectlog._core.runs.callers_thread import blocked, on_callers_thread
 from effectlog._core.runs.purged import has_run
 from effectlog._core.runs.service import RunService
 from effectlog.store import commands as c
+from effectlog.store import mark_forms as forms
 from effectlog.store.protocol import Store
 
 
 async def before_children(
     attempt: Attempt, service: RunService, commands: Sequence[c.Command], *, blocks: bool = False
 ) -> list[c.Mark]:
-    """Check the new runs' way, and record the errors that they may be a reaction to.
+    """Check the new runs for non-determinism, and record the errors that they may react to.
 
     Returns the marks that it has submitted ahead of the runs. With ``blocks``, this never suspends.
     """
     creating = [command for command in commands if isinstance(command, c.CreateRuns)]
     attempt.marks.made_runs = True
     if not in_task_body() and (ids := [run.id for command in creating for run in command.runs]):
-        post_mark(attempt, mark := branch_mark(attempt, "inside", ids[0], evidence=" ".join(ids)))
+        post_mark(attempt, mark := branch_mark(attempt, forms.INSIDE, ids[0], evidence=" ".join(ids)))
         return [mark]
     is_later = attempt.journal.earlier_steps is not None
     if (is_later or attempt.marks.failures or attempt.errors.refusals) and _are_alerts(creating):

@@ -35,11 +35,12 @@ from effectlog.codec.classes import BadValueError
 from effectlog.codec.forms import content_of, readable
 from effectlog.codec.named import NAME_IT, OTHER_CODEC
 from effectlog.errors import DecodingError
+from effectlog.store import mark_forms as forms
 from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, RunRow, StoredRun, StoredSummary, WaitRow
 from effectlog.store.rules.late_outcomes import executing_now
 
-_OMITTED_MARK_KINDS = QUESTION_KINDS | {MarkKind.DOUBT}
-"""Mark kinds that ``RunRecord.marks`` omits, because they describe approvals and doubts."""
+_OMITTED_MARK_KINDS = QUESTION_KINDS | {forms.NOTE}
+"""Mark kinds that ``RunRecord.marks`` omits, because they describe approvals and effects."""
 
 
 @dataclass(frozen=True, slots=True)

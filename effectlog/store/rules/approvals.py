@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from effectlog._base.model import MarkKind
 from effectlog.store import commands as c
+from effectlog.store import mark_forms as forms
 from effectlog.store.rows import EffectRow, MarkRow, Question, RunRow, Verdict
 from effectlog.store.rules.holds_and_waits import resume_if_decided
 from effectlog.store.working_set import MarkId, WorkingSet
@@ -230,13 +231,13 @@ def newest_of(working_set: WorkingSet, run_id: str, key: str) -> MarkRow | None:
 def newest(find: Callable[[str], MarkRow | None], key: str) -> MarkRow | None:
     """Return the newest question about an effect. ``find`` looks up a question by its mark key."""
     found = None
-    while (asked := find(_nth(number_of(found) + 1, key))) is not None:
+    while (asked := find(forms.QUESTION.key(number_of(found) + 1, key))) is not None:
         found = asked
     return found
 
 
 def question_mark(run_id: str, key: str, number: int, question: Question, at: float) -> MarkRow:
-    return MarkRow(run_id, MarkKind.QUESTION, _nth(number, key), _encode(question), at)
+    return MarkRow(run_id, *forms.QUESTION.id(number, key), _encode(question), at)
 
 
 def answer_mark(asked: MarkRow, verdict: Verdict, at: float, by: str | None) -> MarkRow:
@@ -251,10 +252,6 @@ def question_of(asked: MarkRow) -> Question:
 def verdict_of(answer: MarkRow) -> Verdict:
     """Decode an answer's mark. Raises ValueError if the mark is damaged."""
     return _verdict(answer.value or b"")
-
-
-def _nth(number: int, key: str) -> str:
-    return f"{number}:{key}"
 
 
 def number_of(asked: MarkRow | None) -> int:

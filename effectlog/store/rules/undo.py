@@ -1,25 +1,21 @@
 """Begins an undo, and keeps the arguments that it will need.
 
-An undo uses only rows that every released build can read, and that its purge deletes with the run:
-
-    mark ``fact``, ``effectlog:undo``   the undo has begun, so the run is never retried
-    run with the key ``dead:RUN:undo``  the child that does it; builds of 0.1 take it for ``on_dead=``
-    mark ``doubt``, ``undo:KEY``        the arguments for undoing effect KEY; records omit marks of this kind
+An undo uses only rows that every release can read, and that its purge deletes with the run: the marks
+``UNDO_BEGUN`` and ``UNDO_ARGUMENTS``, and a child with the run key ``dead:RUN:undo``, which does the work.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from effectlog._base.model import EffectState, MarkKind, Policy, RunState
+from effectlog._base.model import EffectState, Policy, RunState
 from effectlog.store import commands as c
+from effectlog.store import mark_forms as forms
 from effectlog.store.rows import EffectRow, MarkRow, NewRun, RunRow, StoredRun, StoredSummary
 from effectlog.store.working_set import MarkId, WorkingSet, insert_runs
 
 PREFIX = "undo:"
 """Begins the name of an undo's task, and the key of each of its effects."""
-BEGUN = "effectlog:undo"
-"""The key of the mark on a run whose undo has begun."""
 ON_FAILURE = "on_failure"
 """Who began the undo, if the task's declaration did."""
 UNDO_HAS_BEGUN = "its undo has begun, so its recorded results no longer hold"
@@ -41,16 +37,17 @@ def handles_failure(run: StoredRun | StoredSummary) -> bool:
 
 
 def begun_id(run_id: str) -> MarkId:
-    return run_id, MarkKind.FACT, BEGUN
+    return run_id, *forms.UNDO_BEGUN.id()
 
 
 def begun_mark(marks: Iterable[MarkRow]) -> MarkRow | None:
     """Return the mark that says when the undo began and who began it, if it has."""
-    return next((mark for mark in marks if mark.kind is MarkKind.FACT and mark.key == BEGUN), None)
+    begun = forms.UNDO_BEGUN.id()
+    return next((mark for mark in marks if (mark.kind, mark.key) == begun), None)
 
 
 def arguments_id(run_id: str, effect_key: str) -> MarkId:
-    return run_id, MarkKind.DOUBT, PREFIX + effect_key
+    return run_id, *forms.UNDO_ARGUMENTS.id(effect_key)
 
 
 def keep_arguments(working_set: WorkingSet, command: c.StartEffect, undo: c.Undoable) -> None:

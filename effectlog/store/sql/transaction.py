@@ -14,9 +14,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from effectlog._base.model import MarkKind, RunState
+from effectlog._base.model import RunState
 from effectlog.errors import ConfigurationError, StoreError
 from effectlog.store import commands as c
+from effectlog.store import mark_forms as forms
 from effectlog.store.rows import EffectRow, NewRun, RunEnd, StoredRun
 from effectlog.store.rules import approvals, claims, kept_keys, key_turns
 from effectlog.store.rules import rate_limits as limits
@@ -342,6 +343,6 @@ def marked_run(command: c.Command) -> str | None:
 def check_commands(commands: Sequence[c.Command]) -> None:
     for command in commands:
         sent = isinstance(command, c.Decision) and getattr(command, "fence", None) is None
-        is_note = isinstance(command, c.Mark) and command.kind is MarkKind.DOUBT  # It goes with a child run.
+        is_note = isinstance(command, c.Mark) and command.kind is forms.NOTE  # It goes with a child run.
         if not (sent or is_note or isinstance(command, (c.CreateRuns, c.FinishEffect))):
             raise ConfigurationError(f"{type(command).__name__} can't be part of a caller's transaction")

@@ -20,7 +20,6 @@ from effectlog._core.effects.determinism.divergence_rule import MOST_NAMED, Earl
 from effectlog._core.effects.determinism.earlier_steps import (
     EarlierSteps,
     branch_mark,
-    branch_marks,
     run_step,
 )
 from effectlog._core.effects.determinism.fail_over import check_request, latest_refusal
@@ -29,6 +28,7 @@ from effectlog._core.effects.determinism.tries import conflict
 from effectlog._core.effects.sync_or_async import Operation, Sleep
 from effectlog._core.features.approvals.ask import ask_about_step, ask_first, is_rejected
 from effectlog.errors import EffectRejected
+from effectlog.store import mark_forms as forms
 from effectlog.store.rows import MarkRow
 
 CURES = (
@@ -176,7 +176,7 @@ def _report(attempt: Attempt, key: str, name: str, what: str, missed: Sequence[E
         log_warning(coded("another-way", message), extra)
     attempt.journal.earlier_steps.note_reported(key)
     evidence = json.dumps([what, missed[0].what, missed[0].key])
-    post_mark(attempt, branch_mark(attempt, "diverged", key, evidence=evidence))
+    post_mark(attempt, branch_mark(attempt, forms.DIVERGED, key, evidence=evidence))
 
 
 class Divergence(NamedTuple):
@@ -191,8 +191,8 @@ class Divergence(NamedTuple):
 
 
 def divergences(marks: Sequence[MarkRow]) -> list[Divergence]:
-    handled = {key for key, _, mark in branch_marks(marks, "followed") if mark.by}
+    handled = {key for (_, key), mark in forms.FOLLOWED.find(marks) if mark.by}
     return [
         Divergence._make([key, *json.loads(mark.evidence or ""), key in handled])
-        for key, _, mark in branch_marks(marks, "diverged")
+        for (_, key), mark in forms.DIVERGED.find(marks)
     ]

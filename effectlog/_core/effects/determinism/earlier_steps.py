@@ -13,7 +13,7 @@ import time
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from functools import cache
-from typing import Any, Literal
+from typing import Any
 
 from effectlog._base.model import MAIL, NEEDS_CALL, EffectState, MarkKind, Policy, RunState
 from effectlog._core.attempt.attempt import Attempt
@@ -24,35 +24,17 @@ from effectlog._core.effects.determinism.tries import may_be_applied
 from effectlog._core.features.once.marks import joined_keys
 from effectlog.errors import StoreError
 from effectlog.store import commands as c
+from effectlog.store import mark_forms as forms
 from effectlog.store.protocol import RunFilter, Store
-from effectlog.store.rows import EffectRow, MarkRow, StoredSummary
+from effectlog.store.rows import EffectRow, StoredSummary
 from effectlog.store.rules.undo import handles_failure
 
-# --- The marks ----------------------------------------------------------------------------------------------
-
-Event = Literal["followed", "collected", "diverged", "inside"]
-"""A mark's key is ``way/EVENT/ATTEMPT/KEY``.
-
-- followed: the task went on after the effect's error. ``by`` is set if it did so in that error's handler.
-- collected: the task raised the effect's error in a group, in order to get it sent again.
-- diverged: the step went ahead on another way. ``evidence`` has what it missed.
-- inside: an effect's function created the runs in ``evidence``. A replay skips them with that function.
-"""
+_ALL = 2**31 - 1
 
 
-def branch_mark(
-    attempt: Attempt, event: Event, key: str, *, by: str | None = None, evidence: str | None = None
-) -> c.Mark:
-    name = f"way/{event}/{attempt.fence.attempt}/{key}"
-    return c.Mark(attempt.run_id, MarkKind.DOUBT, name, by=by, evidence=evidence, fence=attempt.fence)
-
-
-def branch_marks(marks: Iterable[MarkRow], event: Event) -> Iterator[tuple[str, int, MarkRow]]:
-    """Yield each mark of this event, with its step's key and its attempt."""
-    for mark in marks:
-        if mark.kind is MarkKind.DOUBT and mark.key.startswith(f"way/{event}/"):
-            _, _, number, key = mark.key.split("/", 3)
-            yield key, int(number), mark
+def branch_mark(attempt: Attempt, form: forms.Form, key: str, **details: Any) -> c.Mark:
+    """Return this attempt's mark about a step. ``form`` is one of ``BRANCH_NOTES``."""
+    return c.Mark(attempt.run_id, *form.id(attempt.fence.attempt, key), fence=attempt.fence, **details)
 
 
 def run_step(task: str, key: str | None) -> tuple[str, str]:
@@ -62,11 +44,6 @@ def run_step(task: str, key: str | None) -> tuple[str, str]:
 
 def signal_step(key: str) -> str:
     return f"signal {key!r}"
-
-
-# --- The steps ----------------------------------------------------------------------------------------------
-
-_ALL = 2**31 - 1
 
 
 async def load_earlier_steps(attempt: Attempt) -> None:
@@ -98,9 +75,9 @@ class EarlierSteps:
         marks = attempt.run.marks
         self._attempt = attempt
         self._starts = sorted(one.started_at for one in attempt.run.attempts[:-1])
-        self._followed = {key for key, _, _ in branch_marks(marks, "followed")}
-        collected = [(key, number) for key, number, _ in branch_marks(marks, "collected")]
-        diverged = [(key, number - 1) for key, number, _ in branch_marks(marks, "diverged")]
+        self._followed = {key for (_, key), _ in forms.FOLLOWED.find(marks)}
+        collected = [(key, int(number)) for (number, key), _ in forms.COLLECTED.find(marks)]
+        diverged = [(key, int(number) - 1) for (number, key), _ in forms.DIVERGED.find(marks)]
         self._in_batch, self._excused = bool(collected), dict(sorted(collected + diverged))
         self.reported = 0 if attempt.task.ignore else max((number for _, number in diverged), default=0)
         """The steps up to this attempt concern no new step, because the run has taken another way since.
@@ -145,8 +122,8 @@ class EarlierSteps:
 
     def _runs(self, children: list[tuple[StoredSummary, bool]]) -> Iterator[EarlierStep]:
         attempt, tasks = self._attempt, cache(registered)
-        marks = branch_marks(attempt.run.marks, "inside")
-        inside = {run_id for _, _, mark in marks for run_id in (mark.evidence or "").split()}
+        marks = forms.INSIDE.find(attempt.run.marks)
+        inside = {run_id for _, mark in marks for run_id in (mark.evidence or "").split()}
 
         def step_of(task: str, run_key: str | None, at: float) -> EarlierStep:
             name = tasks()[task].name if task in tasks() else task  # The stored name may be an alias by now.

@@ -14,12 +14,12 @@ import threading
 from collections import defaultdict, deque
 from collections.abc import Container, Iterator
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Any
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from effectlog._base.error_info import text_of, with_causes
 from effectlog._base.internals.callers import users_site
-from effectlog._base.model import EffectState, MarkKind
+from effectlog._base.model import EffectState
 from effectlog._base.stored_phrases import TO_EFFECT
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_task
@@ -36,21 +36,17 @@ from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.sync_or_async import Sleep
 from effectlog.errors import EffectLogError
 from effectlog.store import commands as c
+from effectlog.store import mark_forms as forms
 from effectlog.store.rows import EffectRow, MarkRow, StoredRun
 
 logger = logging.getLogger("effectlog")
 
 # --- The marks ----------------------------------------------------------------------------------------------
 
-_PREFIX = "refusal/"
-"""A mark's key goes on with ``ATTEMPT.NUMBER/EFFECT_KEY``."""
-_Event = Literal["raised", "sent", "lifted"]
-"""A mark's ``by``. The effect has raised the error in ``value``, and the task went on to ``evidence``. Or an
-attempt sends it after replaying all of those errors. Or its earlier errors are no longer replayed."""
-
 
 def _place(mark: MarkRow) -> tuple[int, ...]:
-    return tuple(map(int, mark.key.split("/")[1].split(".")))
+    """Return the attempt that wrote the mark, and its position in that attempt."""
+    return tuple(map(int, (forms.REFUSAL.fields(mark.kind, mark.key) or ())[:2]))
 
 
 def _turned_away(mark: MarkRow) -> bool:
@@ -59,8 +55,8 @@ def _turned_away(mark: MarkRow) -> bool:
 
 
 def _marks(run: StoredRun) -> list[tuple[str, MarkRow]]:
-    marks = (mark for mark in run.marks if mark.kind is MarkKind.DOUBT and mark.key.startswith(_PREFIX))
-    return [(mark.key.split("/", 2)[2], mark) for mark in sorted(marks, key=_place)]
+    marks = [(key, mark) for (_, _, key), mark in forms.REFUSAL.find(run.marks)]
+    return sorted(marks, key=lambda found: _place(found[1]))
 
 
 def latest_refusal(run: StoredRun, effect: EffectRow) -> bytes | None:
@@ -286,18 +282,15 @@ class CaughtErrors:
         own = self._of_task.pop(task, []) if (task := running_task()) else []
         for at in [*self._unfollowed] if step.in_body else [*step.handles, *own]:
             if (key := self._unfollowed.pop(at, step.key)) and key != step.key:
-                marks.append(
-                    branch_mark(attempt, "followed", key, by="handler" if at in step.handles else None)
-                )
+                by = "handler" if at in step.handles else None
+                marks.append(branch_mark(attempt, forms.FOLLOWED, key, by=by))
                 post_mark(attempt, marks[-1])
         return marks
 
-    def _mark(self, key: str, event: _Event, value: bytes | None = None, step: str | None = None) -> c.Mark:
+    def _mark(self, key: str, event: str, value: bytes | None = None, step: str | None = None) -> c.Mark:
         attempt = self._attempt
-        name = f"{_PREFIX}{attempt.fence.attempt}.{next(self._numbers)}/{key}"
-        mark = c.Mark(
-            attempt.run_id, MarkKind.DOUBT, name, value, by=event, evidence=step, fence=attempt.fence
-        )
+        identity = forms.REFUSAL.id(attempt.fence.attempt, next(self._numbers), key)
+        mark = c.Mark(attempt.run_id, *identity, value, by=event, evidence=step, fence=attempt.fence)
         # The step may write nothing that would wait for the mark, as in a replay or after an early signal.
         attempt.journal.unconfirmed = receipt = Receipt(
             "a step after a not_applied= error", attempt.task.function
@@ -373,7 +366,7 @@ class CaughtErrors:
         stops = bool(attempt.task.ignore) and not attempt.task.holds_divergence
         decision = decide(refusals, steps, self.ending, strict=attempt.task.is_strict, stops=stops)
         for key in decision.collected:
-            post_mark(attempt, branch_mark(attempt, "collected", key))
+            post_mark(attempt, branch_mark(attempt, forms.COLLECTED, key))
         for key in decision.resend:
             del self._recorded[key]
             self._mark(key, "lifted")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from effectlog._base.model import ErrorInfo, MarkKind
+from effectlog._base.model import ErrorInfo
 from effectlog._core.attempt.writes import post_mark
 from effectlog._core.clients.failures import GROUPS, groups_of
 from effectlog._core.clients.read_errors import REFUSAL
@@ -16,14 +16,11 @@ from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.error_fields import CAUSE, as_raised, stored_fields
 from effectlog.errors import CodecUnavailable
 from effectlog.store import commands as c
-from effectlog.store.rows import MarkRow
+from effectlog.store import mark_forms as forms
+from effectlog.store.rows import EffectRow, MarkRow
 
-_LOST = "lost"
-"""The mark ``lost/EFFECT_KEY`` has the effect's first error that left a request unanswered."""
 _ONE_WRITE = "one write"
-"""That mark's ``by``, if the call of the function that raised the error had made no other write."""
-_UNSENT = "unsent"
-"""The mark ``unsent/N/EFFECT_KEY`` says that after N requests, only undeclared refusals cause the doubt."""
+"""The ``by`` of a ``LOST_ANSWER`` mark, if the call that raised the error had made no other write."""
 
 
 def follows_lost_answer(state: CallState) -> bool:
@@ -31,12 +28,12 @@ def follows_lost_answer(state: CallState) -> bool:
     effect = state.effect
     if effect is None or effect.open_requests <= 1 or state.spec.transactional:
         return False
-    return _mark(state, f"{_UNSENT}/{effect.requests - 1}") is None
+    return _mark(state, forms.UNSENT, effect.requests - 1) is None
 
 
 def follows_other_writes(state: CallState) -> bool:
     """Whether the call that left the doubt may have made several writes. A resend may skip some of them."""
-    return (mark := _mark(state, _LOST)) is not None and mark.by != _ONE_WRITE
+    return (mark := _mark(state, forms.LOST_ANSWER)) is not None and mark.by != _ONE_WRITE
 
 
 def for_caller(
@@ -53,8 +50,7 @@ def for_caller(
     # Under the other policies, only a rejected divergence makes use of an earlier error.
     if isinstance(error, Exception) and (not state.binds or state.attempt.task.holds_divergence):
         with suppress(CodecUnavailable):
-            name = f"{_UNSENT}/{effect.requests}" if refused else _LOST
-            _keep(state, name, error, _ONE_WRITE if writes == 1 and not refused else None)
+            _keep(state, effect, error, refused=refused, writes=writes)
     return error
 
 
@@ -75,7 +71,8 @@ def earlier_error(
 
 def kept_error(state: CallState) -> MarkRow | None:
     """Return the mark with the error that the task has got for the effect's doubt, if it has got any."""
-    return _mark(state, f"{_UNSENT}/{state.attempt.journal[state.call.key].requests}") or _mark(state, _LOST)
+    requests = state.attempt.journal[state.call.key].requests
+    return _mark(state, forms.UNSENT, requests) or _mark(state, forms.LOST_ANSWER)
 
 
 def encoded(state: CallState, error: BaseException) -> bytes | None:
@@ -84,17 +81,18 @@ def encoded(state: CallState, error: BaseException) -> bytes | None:
     return stored_fields(error, runtime.codec, runtime.max_value_bytes, more)
 
 
-def _mark(state: CallState, name: str) -> MarkRow | None:
-    return state.attempt.marks.rows.get((MarkKind.DOUBT, f"{name}/{state.call.key}"))
+def _mark(state: CallState, form: forms.Form, *fields: int) -> MarkRow | None:
+    return state.attempt.marks.rows.get(form.id(*fields, state.call.key))
 
 
-def _keep(state: CallState, name: str, error: Exception, by: str | None) -> None:
-    attempt = state.attempt
-    if _mark(state, name) is None and not attempt.lost:
+def _keep(state: CallState, effect: EffectRow, error: Exception, *, refused: bool, writes: int) -> None:
+    attempt, by = state.attempt, _ONE_WRITE if writes == 1 and not refused else None
+    identity = forms.UNSENT.id(effect.requests, effect.key) if refused else forms.LOST_ANSWER.id(effect.key)
+    if identity not in attempt.marks.rows and not attempt.lost:
         # Past the limit on copies, only safe resends go on. Each would store the same refusal again, all day.
-        unanswered = attempt.journal[state.call.key].open_requests
-        repeats = name != _LOST and attempt.task.is_patient and unanswered > len(state.spec.copies_after) + 1
+        unanswered = attempt.journal[effect.key].open_requests
+        repeats = refused and attempt.task.is_patient and unanswered > len(state.spec.copies_after) + 1
         value = None if repeats else encoded(state, error)
-        mark = attempt.run_id, MarkKind.DOUBT, f"{name}/{state.call.key}", value
+        mark = attempt.run_id, *identity, value
         attempt.marks.learn(MarkRow(*mark, 0.0, by=by))
         post_mark(attempt, c.Mark(*mark, by=by, fence=attempt.fence))

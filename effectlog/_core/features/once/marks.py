@@ -5,19 +5,17 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 
-from effectlog._base.model import MarkKind
 from effectlog.codec import Codec
+from effectlog.store import mark_forms as forms
 from effectlog.store.rows import MarkRow
 
-_PREFIX = "effectlog:once:"
-_FACT_KEY = re.compile(rf"{_PREFIX}((?:\\.|[^\\ ])*) (.*)", re.DOTALL)
-_UNDO_PREFIX = "effectlog:undo-of:"
+_TASK_AND_KEY = re.compile(r"((?:\\.|[^\\ ])*) (.*)", re.DOTALL)
 
 
 def fact_key(task: str, key: str) -> str:
     """Escape the blanks in the task's name, so that the first plain blank always begins the key."""
     name = task.replace("\\", "\\\\").replace(" ", "\\ ")
-    return f"{_PREFIX}{name} {key}"
+    return forms.ONCE.key(f"{name} {key}")
 
 
 def fact_value(run_id: str, fingerprints: str) -> dict[str, str]:
@@ -33,23 +31,16 @@ def read_fact(mark: MarkRow, codec: Codec) -> tuple[str, str]:
 
 def joined_runs(marks: Iterable[MarkRow], codec: Codec) -> set[str]:
     """Return the ids of the runs that a run has joined by ``once``."""
-    facts = (mark for mark in marks if mark.kind is MarkKind.FACT and mark.key.startswith(_PREFIX))
-    return {read_fact(mark, codec)[0] for mark in facts}
+    return {read_fact(mark, codec)[0] for _, mark in forms.ONCE.find(marks)}
 
 
 def joined_keys(marks: Iterable[MarkRow]) -> Iterator[tuple[str, str, float]]:
     """Yield the task and the run key of each joined run, and when it was joined."""
-    for mark in marks:
-        if mark.kind is MarkKind.FACT and (found := _FACT_KEY.fullmatch(mark.key)):
+    for (task_and_key,), mark in forms.ONCE.find(marks):
+        if found := _TASK_AND_KEY.fullmatch(task_and_key):
             yield re.sub(r"\\(.)", r"\1", found[1]), found[2], mark.at
-
-
-def undo_fact_key(run_id: str) -> str:
-    """Return the key of the fact whose value is the id of the run that undoes this joined run."""
-    return _UNDO_PREFIX + run_id
 
 
 def undone_runs(marks: Iterable[MarkRow], codec: Codec) -> dict[str, str]:
     """Map the id of each known undo to the joined run that it undoes."""
-    facts = (mark for mark in marks if mark.kind is MarkKind.FACT and mark.key.startswith(_UNDO_PREFIX))
-    return {codec.decode(mark.value or b""): mark.key.removeprefix(_UNDO_PREFIX) for mark in facts}
+    return {codec.decode(mark.value or b""): run_id for (run_id,), mark in forms.UNDO_OF.find(marks)}

@@ -1,0 +1,113 @@
+"""Lists what a mark can be: the form of its key, its meaning, and the first release that writes it.
+
+A mark is a journal entry that involves no request. Its kind and its key identify it within its run. The forms
+are part of the stored format, so add a new one rather than change one. In them, ``{effect}`` is an effect's
+key, and ``{attempt}`` the number of the attempt that wrote the mark.
+
+The kinds ``TIMER``, ``OVER``, ``SIGNAL`` and ``FACT`` have the user's own key, and ``RESULT`` has a run's id.
+``MarkKind`` gives their meanings. All five exist since 0.1.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+
+from effectlog._base.model import MarkKind
+from effectlog.store.rows import MarkRow
+
+NOTE = MarkKind.DOUBT
+"""The kind of all notes about effects, whether or not they concern a doubt.
+
+A release can't read a kind that it doesn't know, but it ignores a mark of this kind with an unknown key. So
+two releases can share a store. ``RunRecord.marks`` omits notes.
+"""
+
+
+class Form:
+    """The marks of one kind whose keys fit one template. Only the last field may contain any text."""
+
+    def __init__(self, template: str, *, since: str, kind: MarkKind = NOTE) -> None:
+        self.template, self.since, self.kind = template, since, kind
+        texts = re.split(r"\{\w+\}", template)
+        self._format, self._pattern = "{}".join(texts), "(?s)" + "(.*?)".join(map(re.escape, texts))
+        self.prefix = texts[0]
+
+    def key(self, *fields: object) -> str:
+        return self._format.format(*fields)
+
+    def id(self, *fields: object) -> tuple[MarkKind, str]:
+        """Return the kind and the key of the mark with these fields."""
+        return self.kind, self.key(*fields)
+
+    def fields(self, kind: MarkKind, key: str) -> tuple[str, ...] | None:
+        """Return the fields of a mark's key, or None if the mark has another form."""
+        found = kind is self.kind and key.startswith(self.prefix) and re.fullmatch(self._pattern, key)
+        return found.groups() if found else None
+
+    def find(self, marks: Iterable[MarkRow]) -> Iterator[tuple[tuple[str, ...], MarkRow]]:
+        """Yield each mark of this form, after the fields of its key."""
+        for mark in marks:
+            if (fields := self.fields(mark.kind, mark.key)) is not None:
+                yield fields, mark
+
+
+# --- Approvals ----------------------------------------------------------------------------------------------
+
+QUESTION = Form("{number}:{effect}", since="0.1", kind=MarkKind.QUESTION)
+"""An effect's question, counted from 1. Its ``ANSWER`` or its ``VOID`` mark has the same key."""
+
+# --- An effect in doubt -------------------------------------------------------------------------------------
+# The first four store a time. Their ``{doubt}`` changes with each new request and each requested look-up.
+
+SENT_AT = Form("sent:{doubt}:{effect}", since="0.1")
+"""When all of the effect's requests had been sent."""
+LOOKED_UP_AT = Form("asked:{doubt}:{effect}", since="0.1")
+"""When its look-ups began."""
+UNKNOWN_AT = Form("answered:{doubt}:{effect}", since="0.1")
+"""When a look-up first returned ``Unknown``."""
+OWNERS_DEAD_AT = Form("dead:{doubt}:{effect}", since="0.1")
+"""When all earlier owners that might still send it were found dead."""
+LOOK_AGAIN = Form("again:{version}:{effect}", since="0.1")
+"""An operator has requested a new look-up. The version of the effect's row makes the key unique."""
+LOST_ANSWER = Form("lost/{effect}", since="0.4")
+"""The first error that left a request unanswered. Since 0.6, ``by`` is set if that call made one write."""
+UNSENT = Form("unsent/{requests}/{effect}", since="0.4")
+"""After this many requests, only undeclared errors such as a refused connection cause the doubt."""
+
+# --- The branch that an attempt took ------------------------------------------------------------------------
+
+REFUSAL = Form("refusal/{attempt}.{position}/{effect}", since="0.3")
+"""An event in the life of an effect's caught ``not_applied=`` errors. ``by`` says which:
+
+- raised: the effect raised the error in ``value``, and the task went on to the step in ``evidence``.
+- sent: an attempt sends the effect after it has replayed all of those errors.
+- lifted: the errors so far are no longer replayed.
+"""
+FOLLOWED = Form("way/followed/{attempt}/{effect}", since="0.4")
+"""Another step followed the effect's error. ``by`` is set if that step began in the error's handler."""
+COLLECTED = Form("way/collected/{attempt}/{effect}", since="0.4")
+"""The task raised the effect's error in a group, as a failed item of a batch."""
+DIVERGED = Form("way/diverged/{attempt}/{step}", since="0.4")
+"""The step went ahead on another branch. ``evidence`` names it, and the first step that it skipped."""
+INSIDE = Form("way/inside/{attempt}/{run}", since="0.4")
+"""An effect's function created the runs in ``evidence``, so a replay of that effect skips them."""
+BRANCH_NOTES = (FOLLOWED, COLLECTED, DIVERGED, INSIDE)
+
+# --- ``once`` and undo --------------------------------------------------------------------------------------
+
+ONCE = Form("effectlog:once:{task_and_key}", since="0.1", kind=MarkKind.FACT)
+"""The id and the fingerprints of the run that ``once`` has joined for a task and a run key."""
+UNDO_OF = Form("effectlog:undo-of:{run}", since="0.1", kind=MarkKind.FACT)
+"""The id of the run that undoes this joined run."""
+UNDO_BEGUN = Form("effectlog:undo", since="0.1", kind=MarkKind.FACT)
+"""The run's undo has begun, so the run is never retried. ``by`` says who began it."""
+UNDO_ARGUMENTS = Form("undo:{effect}", since="0.1")
+"""The arguments for the effect's undo. ``by`` has the undo's name, and ``evidence`` the effect's position."""
+
+# --- Django's mail ------------------------------------------------------------------------------------------
+
+MAIL_BODY = Form("mail_body/{mail}/{fingerprint}", since="0.2")
+"""The fingerprint of a mail's body, for the time before the mail's effect has a *started* record."""
+MAIL_STATUS = Form("mail_status/{operation}/{requests}", since="0.2")
+"""A sent mail's ``anymail_status``."""
