@@ -93,8 +93,6 @@ def redraw(text: str) -> None:
 class Failure(click.ClickException):
     """A command failure, reported as one line on standard error with exit status 1."""
 
-    exit_code = 1
-
     def show(self, file: IO[Any] | None = None) -> None:
         echo(f"effectlog: {one_line(self.message)}", file=file, err=file is None)
 

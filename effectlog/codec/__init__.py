@@ -8,8 +8,6 @@ out. Decoding never unpickles, imports only from a fixed list of libraries, and 
 make it run arbitrary code.
 """
 
-from __future__ import annotations
-
 from effectlog.codec.classes import register
 from effectlog.codec.convert import convert, declared, misfit, return_annotation
 from effectlog.codec.forms import for_first_caller, form_of

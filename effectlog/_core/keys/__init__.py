@@ -5,8 +5,6 @@ omits. This package never reads or writes the journal. A call is refused unless 
 operation id are the same in every process and for every hash seed.
 """
 
-from __future__ import annotations
-
 from effectlog._base.validation import check_name
 from effectlog._core.keys.identity import (
     SEALED_BY,
