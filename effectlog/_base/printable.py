@@ -73,8 +73,9 @@ def shell_word(text: str) -> str:
         return _windows_word(text)
     if text.isprintable():
         return shlex.quote(text)
+    escaped = text.replace("\\", "\\\\").replace("'", "\\'")
     # Bash, zsh and ksh support ``$'...'``. Each byte is escaped separately, so that the locale is irrelevant.
-    return "$'" + "".join(char if char.isprintable() else _bytes(char) for char in _quoted(text)) + "'"
+    return "$'" + "".join(char if char.isprintable() else _bytes(char) for char in escaped) + "'"
 
 
 def _windows_word(text: str) -> str:
@@ -86,10 +87,6 @@ def _windows_word(text: str) -> str:
     # cmd ignores single quotes, so what it would act on is shown as an escape.
     inert = "".join(char if char.isprintable() and char not in '"&|<>' else _bytes(char) for char in text)
     return "'" + re.sub(r"['\u2018-\u201b]", r"\g<0>\g<0>", inert) + "'"
-
-
-def _quoted(text: str) -> str:
-    return text.replace("\\", "\\\\").replace("'", "\\'")
 
 
 def _bytes(char: str) -> str:

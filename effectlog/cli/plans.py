@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 
 import click
+from msgspec.structs import asdict
 
 from effectlog._base.printable import counted, one_line, shown
 from effectlog._tools.reconcile.plan import Answer, Note, Plan
@@ -63,13 +64,6 @@ def _as_json(found: Plan, recorded: Recorded | None) -> dict[str, object]:
     def entry(note: Answer | Note) -> dict[str, object]:
         return {"run": note.run_id, "effect": note.key, "because": note.because}
 
-    counts = None
-    if recorded is not None:
-        counts = {
-            "applied": recorded.applied,
-            "not_applied": recorded.not_applied,
-            "changed": recorded.changed,
-        }
     return {
         "plan": found.id if found.answers else None,
         "applied": [entry(answer) | {"result": answer.value} for answer in found.answers if answer.applied],
@@ -78,5 +72,5 @@ def _as_json(found: Plan, recorded: Recorded | None) -> dict[str, object]:
         "unknown": [entry(note) for note in found.unknown],
         "warnings": found.warnings,
         "understood": found.understood,
-        "recorded": counts,
+        "recorded": None if recorded is None else asdict(recorded),
     }

@@ -209,7 +209,7 @@ def _convert(value: object, annotation: Any) -> Any:
             )
     if any(is_pydantic(cls) for cls in classes_in(annotation)):
         return sys.modules["pydantic"].TypeAdapter(annotation).validate_python(value)
-    text_keys = _has_text_keys(value)
+    text_keys = isinstance(value, dict) and all(isinstance(key, str) for key in value)
     try:
         return msgspec.convert(value, annotation, dec_hook=_instance, str_keys=text_keys)
     except msgspec.ValidationError as error:
@@ -225,10 +225,6 @@ def _with_real_dates(value: Any) -> Any:
     if (cls := type(value)) in (dict, list, tuple, set, frozenset):
         return cls(map(_with_real_dates, value.items() if cls is dict else value))
     return value if real_class(cls) is cls else real_class(cls)(*value.__reduce_ex__(4)[1])
-
-
-def _has_text_keys(value: object) -> bool:
-    return isinstance(value, dict) and all(isinstance(key, str) for key in value)
 
 
 def _instance(cls: type, value: object) -> object:

@@ -129,34 +129,23 @@ def _changed(run_id: str, key: str, how: str) -> ActionRefused:
 
 def _not_in_doubt(stored: StoredRun, key: str, refused: c.Refused) -> Exception:
     run_id, effect = stored.row.id, refused.effect
-    if effect is None:
+    asked = (effect_key_of(mark) for mark in stored.marks if mark.kind is MarkKind.QUESTION)
+    if effect is None and key in asked:
+        reason, why = "not begun", "it has to be approved, and nothing was sent"
+    elif effect is None:
         known = ", ".join(repr(effect.key) for effect in stored.effects) or "none"
-        asked = any(mark.kind is MarkKind.QUESTION and effect_key_of(mark) == key for mark in stored.marks)
-        why = (
-            "it has to be approved, and nothing was sent"
-            if asked
-            else f"there is no such effect; the run's effects are {known}"
-        )
-        return NotInDoubt(
-            f"effect {key!r} of run {run_id} is not resolved: {why}",
-            run_id=run_id,
-            effect_key=key,
-            reason="not begun",
-            state=None,
-            resolved_by=None,
-        )
-    executed = refused.reason is c.Refusal.BEING_EXECUTED
-    if executed:
-        why = "a live owner is executing it right now; wait for its outcome"
+        reason, why = "not begun", f"there is no such effect; the run's effects are {known}"
+    elif refused.reason is c.Refusal.BEING_EXECUTED:
+        reason, why = "being executed", "a live owner is executing it right now; wait for its outcome"
     elif effect.resolved_by:
-        why = f"it is {effect.state} already, resolved by {effect.resolved_by}"
+        reason, why = "settled", f"it is {effect.state} already, resolved by {effect.resolved_by}"
     else:
-        why = f"it is {effect.state}, not in doubt"
+        reason, why = "settled", f"it is {effect.state}, not in doubt"
     return NotInDoubt(
         f"effect {key!r} of run {run_id} is not resolved: {why}",
         run_id=run_id,
         effect_key=key,
-        reason="being executed" if executed else "settled",
-        state=str(effect.state),
-        resolved_by=effect.resolved_by,
+        reason=reason,
+        state=None if effect is None else str(effect.state),
+        resolved_by=None if effect is None else effect.resolved_by,
     )

@@ -349,7 +349,8 @@ def _is_vouched(stretch: Stretch, wanted: Wanted) -> bool:
 
 def _look_into(stretch: Stretch, *, proven: bool) -> str:
     """Return the warning that says what an operator must verify before payments are resent."""
-    since, until = (f"{utc(time):%Y-%m-%dT%H:%M:%SZ}" for time in _whole_seconds(stretch.time))
+    whole_seconds = math.floor(stretch.time.since), math.ceil(stretch.time.until)
+    since, until = (f"{utc(time):%Y-%m-%dT%H:%M:%SZ}" for time in whole_seconds)
     summary = (
         f"the file lacks {counted(len(stretch.missing), 'doubt')} of "
         f"{'/'.join(filter(None, stretch.scope))}, and no completed payment shows that it is whole from "
@@ -359,10 +360,6 @@ def _look_into(stretch: Stretch, *, proven: bool) -> str:
     if proven:
         return f"{summary}any payment that the file omits will be sent a second time"
     return f"{summary}only if the file omits nothing, add --checked {since} {until} to have them sent again"
-
-
-def _whole_seconds(time: Window) -> tuple[float, float]:
-    return math.floor(time.since), math.ceil(time.until)
 
 
 # --- Payments that contradict the journal -------------------------------------------------------------------

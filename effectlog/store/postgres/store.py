@@ -131,35 +131,19 @@ class PostgresStore(SqlReads):
 
     def _begin(self) -> None:
         """Create the state that belongs to one process."""
-        pool_size, patience, time_limit = self._pool_size, self._patience, self._time_limit
+        size, patience, time_limit = self._pool_size, self._patience, self._time_limit
         self._suspicion = TimeoutCounter()
         self._database: Database | None = None
         self._identified_at = 0.0
         self._mark_at_open: str | None = None
         self.migrated: tuple[str, ...] = ()
         """The names of the migrations that ``open`` applied."""
-        self._users = Pool(
-            self._url,
-            self._suspicion,
-            size=pool_size,
-            patience=patience,
-            limit=time_limit,
-            see=self._see_database,
-        )
+        new_pool = partial(Pool, self._url, self._suspicion, size=size, patience=patience, limit=time_limit)
+        self._users = new_pool(see=self._see_database)
         beat = min(3.0, patience), min(3.0, time_limit)
         self._beats = Pool(self._url, self._suspicion, size=1, patience=beat[0], limit=beat[1])
         self._effects = EffectTransactions(self._url, self._sql, time_limit)
-        self._loop_pools = LoopPools(
-            partial(
-                Pool,
-                self._url,
-                self._suspicion,
-                size=pool_size,
-                patience=patience,
-                limit=time_limit,
-                effects=True,
-            )
-        )
+        self._loop_pools = LoopPools(partial(new_pool, effects=True))
         self._blocking: BlockingPool | None = None
         self._blocking_lock = threading.Lock()
         self._commits = Transactions(self._sql, self._url.name)

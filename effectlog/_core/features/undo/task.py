@@ -64,17 +64,21 @@ _SPENT = "spent"
 
 
 def undo_run(run: StoredRun) -> NewRun:
-    """Build the child that undoes this run, in the trace of the run's last attempt.
+    """Build the child that undoes this run.
 
     It copies the run's arguments only for display, so a command without the workers' codec can build it.
     """
-    task = PREFIX + run.row.task
+    return handler_run(run, PREFIX + run.row.task, run.args, child_key(run.row.id))
+
+
+def handler_run(run: StoredRun, task: str, args: bytes, key: str) -> NewRun:
+    """Build the run's undo or ``on_dead=`` child, in the trace of the run's last attempt."""
     return NewRun(
         id=new_run_id(),
         task=task,
-        args=run.args,
+        args=args,
         scope=f"task:{task}",
-        idempotency_key=child_key(run.row.id),
+        idempotency_key=key,
         parent_id=run.row.id,
         depth=run.depth + 1,
         correlation_id=run.correlation_id,
