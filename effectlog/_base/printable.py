@@ -14,17 +14,9 @@ from datetime import UTC, datetime, timedelta
 
 _LONGEST = 80
 """The maximum number of characters of a key that a message quotes."""
-_UNSEEN = frozenset(
-    map(
-        chr,
-        (
-            *(0x5C, 0x34F, 0x115F, 0x1160, 0x17B4, 0x17B5, 0x2800, 0x3164, 0xFFA0),
-            *range(0x180B, 0x1810),
-            *range(0xFE00, 0xFE10),
-            *range(0xE0100, 0xE01F0),
-        ),
-    )
-)
+_FILLERS = (0x34F, 0x115F, 0x1160, 0x17B4, 0x17B5, 0x2800, 0x3164, 0xFFA0)
+_SELECTORS = (*range(0x180B, 0x1810), *range(0xFE00, 0xFE10), *range(0xE0100, 0xE01F0))
+_UNSEEN = frozenset(map(chr, (ord("\\"), *_FILLERS, *_SELECTORS)))
 """The backslash, and invisible characters that Python considers printable (fillers, joiners, selectors)."""
 
 

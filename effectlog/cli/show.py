@@ -20,6 +20,7 @@ from effectlog._base.model import (
     ErrorInfo,
     MarkKind,
     MarkRecord,
+    QuestionRecord,
     RunRecord,
     RunState,
 )
@@ -272,21 +273,11 @@ def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
     effects = recent(record.effects, lambda one: one.state is EffectState.STARTED or bool(one.followed_by))
     closed = [question for question in record.questions if not question.open]
     answers = (question.answer or "void" for question in closed)
-    approvals = (
-        (
-            q.effect_key,
-            q.answer or explained("void"),
-            moment(q.answered_at),
-            q.by,
-            q.text if q.reason is None else f"{q.text} {q.reason}",
-        )
-        for q in recent(closed)
-    )
     for noun, columns, rows, shown, states in (
         ("attempt", _ATTEMPTS, attempts, map(_attempt, latest), map(_outcome, record.attempts)),
         ("effect", _EFFECTS, record.effects, map(_effect, effects), map(effect_state, record.effects)),
         ("mark", _MARKS, record.marks, map(_mark, recent(record.marks)), (m.kind for m in record.marks)),
-        ("approval", _APPROVALS, closed, approvals, answers),
+        ("approval", _APPROVALS, closed, map(_approval, recent(closed)), answers),
     ):
         cells = list(shown)
         if len(cells) < len(rows):
@@ -341,6 +332,12 @@ def _mark(mark: MarkRecord) -> tuple[object, ...]:
     value = moment(mark.value) if isinstance(mark.value, datetime) else _value_text(mark.value)
     shown = "" if mark.kind is MarkKind.OVER else value
     return mark.key, explained(mark.kind), moment(mark.at), mark.by, shown
+
+
+def _approval(question: QuestionRecord) -> tuple[object, ...]:
+    answer = question.answer or explained("void")
+    text = question.text if question.reason is None else f"{question.text} {question.reason}"
+    return question.effect_key, answer, moment(question.answered_at), question.by, text
 
 
 def _notes(effect: EffectRecord) -> Iterator[str]:

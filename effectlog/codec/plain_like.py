@@ -82,11 +82,8 @@ def _translated(value: Any) -> str:
 def _untranslated(value: Any) -> str:
     """Return the text in no language, because the next attempt may run in another than this one."""
     text, translation = _translated(value), sys.modules.get("django.utils.translation")
-    if (
-        translation is None
-        or "django.conf" not in sys.modules
-        or not sys.modules["django.conf"].settings.configured
-    ):
+    conf = sys.modules.get("django.conf")
+    if translation is None or conf is None or not conf.settings.configured:
         return text
     with translation.override(None):
         return str(value)

@@ -161,13 +161,9 @@ class _Probe:
     async def live_lease_is_respected(self) -> None:
         guarantee = "a live lease is respected"
         second = self._owners[1]
-        by_task, by_id, ended = await self._store.apply(
-            [
-                self._claim(second),
-                self._claim(second, run_id=self._run.id),
-                c.EndAttempt(self._first, AttemptOutcome.EXPIRED, RunState.PENDING, guard=c.Guard.LAPSED),
-            ]
-        )
+        claims = [self._claim(second), self._claim(second, run_id=self._run.id)]
+        expire = c.EndAttempt(self._first, AttemptOutcome.EXPIRED, RunState.PENDING, guard=c.Guard.LAPSED)
+        by_task, by_id, ended = await self._store.apply([*claims, expire])
         for outcome in (by_task, by_id):
             _require(not self._got_it(outcome), guarantee, "a second worker claimed an already owned run")
         _require(isinstance(ended, c.Refused), guarantee, "a non-owner could end a live attempt")
@@ -177,13 +173,9 @@ class _Probe:
         give_back = c.EndAttempt(self._first, AttemptOutcome.RELEASED, RunState.PENDING)
         _, claimed = await self._store.apply([give_back, self._claim(self._owners[1], run_id=self._run.id)])
         _require(self._got_it(claimed), guarantee, "a released run could not be claimed again")
-        started, ended, renewed = await self._store.apply(
-            [
-                self._start(),
-                c.EndAttempt(self._first, AttemptOutcome.SUCCEEDED, RunState.SUCCEEDED, result=b"null"),
-                c.Renew(self._owners[0], _LEASE, (self._first,)),
-            ]
-        )
+        end = c.EndAttempt(self._first, AttemptOutcome.SUCCEEDED, RunState.SUCCEEDED, result=b"null")
+        renew = c.Renew(self._owners[0], _LEASE, (self._first,))
+        started, ended, renewed = await self._store.apply([self._start(), end, renew])
         _require(isinstance(started, c.Refused), guarantee, "a former owner started an effect")
         _require(isinstance(ended, c.Refused), guarantee, "a former owner ended the run")
         lost = renewed.lost if isinstance(renewed, c.Renewed) else ()

@@ -322,20 +322,13 @@ def insert_runs(
     working_set: WorkingSet, runs: tuple[NewRun, ...], scope: str, key: str | None, fingerprints: str
 ) -> None:
     """Add rows for new runs and their run key, with due times by the store's clock."""
+    now = working_set.now
     for run in runs:
-        due_at = working_set.now + run.delay if run.due_at is None else run.due_at
-        since = working_set.now if run.due_at_once else None
+        due_at = now + run.delay if run.due_at is None else run.due_at
+        since = now if run.due_at_once else None
         # Copy the run, because the command is applied again if its transaction is retried.
-        working_set.new_runs.append(
-            replace(
-                run,
-                due_at=due_at,
-                waits_since=since,
-                created_at=working_set.now,
-                scope=scope,
-                idempotency_key=key,
-            )
-        )
+        new = replace(run, due_at=due_at, waits_since=since, created_at=now, scope=scope, idempotency_key=key)
+        working_set.new_runs.append(new)
     if key is not None:
         row = KeyRow(tuple(run.id for run in runs), fingerprints)
         working_set.keys[scope, key] = row

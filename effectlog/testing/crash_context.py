@@ -73,11 +73,10 @@ def inherit(values: Mapping[tuple[str, str], bytes]) -> None:
     """Set the values of ``LostContext.pickled`` in a child process."""
     for (module, name), value in values.items():
         with contextlib.suppress(Exception):  # The child may be unable to import the module or the class.
-            variable = (
-                carried.declared[name].variables[-1]
-                if module == _CARRIED
-                else vars(import_module(module))[name]
-            )
+            if module == _CARRIED:
+                variable = carried.declared[name].variables[-1]
+            else:
+                variable = vars(import_module(module))[name]
             variable.set(pickle.loads(value))  # noqa: S301 - from its own parent
 
 

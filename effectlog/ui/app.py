@@ -64,11 +64,8 @@ def asgi(log: EffectLog, authorize: Authorize, *, extra_actions: Collection[str]
         raise ConfigurationError(
             f"the page's extra actions must be a list of 'erase' or 'pause_destination', not {extra_actions!r}"
         )
-    app = Starlette(
-        routes=_ROUTES,
-        middleware=[Middleware(Guard)],
-        exception_handlers={HTTPException: _refused, RunNotFound: _unknown, EffectLogError: _failed},
-    )
+    handlers = {HTTPException: _refused, RunNotFound: _unknown, EffectLogError: _failed}
+    app = Starlette(routes=_ROUTES, middleware=[Middleware(Guard)], exception_handlers=handlers)
     app.state.log = log
     app.state.authorize = authorize
     app.state.switched_off = EXTRA_ACTIONS.difference(extra_actions)

@@ -39,12 +39,8 @@ async def doubts(request: Request) -> Response:
     await visitor.require(Action.LOOK)
     log: EffectLog = request.app.state.log
     given = request.query_params
-    found = await log.list_doubts(
-        limit=_PAGE,
-        destination=given.get("destination") or None,
-        effect=given.get("effect") or None,
-        after=given.get("after") or None,
-    )
+    destination, effect, after = (given.get(name) or None for name in ("destination", "effect", "after"))
+    found = await log.list_doubts(limit=_PAGE, destination=destination, effect=effect, after=after)
     return await page(
         request,
         "doubts.html",

@@ -63,12 +63,8 @@ def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | 
     statuses = dict(final or {})
     for kind, status in statuses.items():
         named = isinstance(kind, type) and issubclass(kind, BaseException) and kind is not errors.EffectFailed
-        if (
-            not named
-            or isinstance(kind, CausedBy)
-            or not isinstance(status, int)
-            or status not in range(400, 600)
-        ):
+        is_error_status = isinstance(status, int) and status in range(400, 600)
+        if not named or isinstance(kind, CausedBy) or not is_error_status:
             raise errors.ConfigurationError(
                 f"answer_errors(final={{{kind!r}: {status!r}}}): map the class that your task or effect "
                 "raises to a status from 400 to 599"

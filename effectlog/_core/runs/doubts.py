@@ -144,13 +144,8 @@ _REPEAT = {
 
 
 def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> Iterator[DoubtChoice]:
-    yield DoubtChoice(
-        "applied",
-        "it happened: the run uses the result that you enter",
-        safe=True,
-        safe_until=None,
-        because="nothing is sent",
-    )
+    means = "it happened: the run uses the result that you enter"
+    yield DoubtChoice("applied", means, safe=True, safe_until=None, because="nothing is sent")
     if needs_call := doubt.run.needs_call:
         means = "it did not happen: the next call sends it again, and keeps its operation id"
     elif doubt.run.state.ended:
@@ -161,11 +156,9 @@ def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> 
     until = None if danger else _end_of_horizon(doubt.effect, contract)
     because = danger or "the destination recognises a repeat"
     yield DoubtChoice("not_applied", means, safe=not danger, safe_until=until, because=because)
-    if (
-        contract is not None
-        and contract.deduplicates
-        and (needs_call or contract.failure_rule != "forgotten")
-    ):
+    if contract is None or not contract.deduplicates:
+        return
+    if needs_call or contract.failure_rule != "forgotten":
         means = "it failed, and the destination remembers the failure: it is sent under a new operation id"
         yield DoubtChoice(
             "new_operation",

@@ -642,14 +642,12 @@ def _add_exception(span: Span, error: ErrorInfo) -> None:
     """
     if os.environ.get("OTEL_SEMCONV_EXCEPTION_SIGNAL_OPT_IN", "").strip().lower() == "logs":
         return
-    span.add_event(
-        "exception",
-        {
-            "exception.type": error.type,
-            "exception.message": without_keys(error.message),
-            "exception.stacktrace": without_keys(error.traceback),
-        },
-    )
+    found = {
+        "exception.type": error.type,
+        "exception.message": without_keys(error.message),
+        "exception.stacktrace": without_keys(error.traceback),
+    }
+    span.add_event("exception", found)
 
 
 def _fail(span: Span, kind: str, message: str) -> None:

@@ -176,15 +176,8 @@ async def slot_usage(
     able = {task: [one for one in working if task in one.tasks] for task in rivals.union(wanted)}
     shared = {task: {other for one in able[task] for other in one.tasks} for task in able}
     names = sorted(set(wanted).union(*shared.values()))
-    running = dict(
-        zip(
-            names,
-            await asyncio.gather(
-                *(log.count(RunFilter(RunState.RUNNING, name, limit=_MOST_RUNNING)) for name in names)
-            ),
-            strict=True,
-        )
-    )
+    counts = (log.count(RunFilter(RunState.RUNNING, name, limit=_MOST_RUNNING)) for name in names)
+    running = dict(zip(names, await asyncio.gather(*counts), strict=True))
     usage, queues = {}, unserved_queues(workers)
     for task, its_workers in able.items():
         newest = await log.find(RunFilter(RunState.RUNNING, task, limit=1)) if running[task] else []

@@ -130,19 +130,13 @@ def _corruption(cell: str, column: Iterable[str], returned: Collection[str]) -> 
     if cell.lower() in ("-", "--", "n/a", "null", "none"):
         return "is a placeholder for an empty cell"
     digits = str(int(next(iter(amounts(cell).values()), 0)))
-    if (
-        re.fullmatch(r"[1-9]\d{14}0+", digits)
-        and currency(cell) is None
-        and not any(re.fullmatch(r"\d{15,}[1-9]0*", c) for c in column)
-    ):
+    looks_rounded = re.fullmatch(r"[1-9]\d{14}0+", digits) and currency(cell) is None
+    if looks_rounded and not any(re.fullmatch(r"\d{15,}[1-9]0*", c) for c in column):
         return f"may be a longer id of which a spreadsheet only kept 15 digits; {DOWNLOAD_AGAIN}"
     ids = [one for one in returned if one.isdigit()] if re.fullmatch(r"[1-9]\d*", cell) else []
     lengths = set(map(len, ids))
-    if (
-        ids
-        and len(cell) < min(lengths)
-        and (min(lengths) == max(lengths) >= _FIXED_WIDTH or min(ids).startswith("0"))
-    ):
+    is_shorter = ids and len(cell) < min(lengths)
+    if is_shorter and (min(lengths) == max(lengths) >= _FIXED_WIDTH or min(ids).startswith("0")):
         return (
             f"is shorter than ids such as {min(ids)!r}, so it may have lost leading zeros; {DOWNLOAD_AGAIN}"
         )

@@ -217,14 +217,8 @@ def _judge(case: Case, export: Export, wanted: Wanted, why_incomplete: str | Non
     reason = _why_not_missing(case, wanted.window) or why_incomplete
     if reason is not None:
         return f"it is not in the file, which proves nothing: {reason}"
-    return Answer(
-        case.run_id,
-        case.key,
-        case.version,
-        applied=False,
-        value=None,
-        because=f"{case.operation_id} is not in the file",
-    )
+    because = f"{case.operation_id} is not in the file"
+    return Answer(case.run_id, case.key, case.version, applied=False, value=None, because=because)
 
 
 def _listed(case: Case, lines: list[Line], export: Export, wanted: Wanted) -> Answer | str:
@@ -374,12 +368,9 @@ def _unknown(known: Iterable[Known], export: Export, wanted: Wanted) -> list[Not
 
 
 def _earlier(cases: Iterable[Case], export: Export, wanted: Wanted) -> list[Note]:
+    remark = "under an earlier id that was recorded as not done"
     return [
-        Note(
-            case.run_id,
-            case.key,
-            f"{export.place(*lines)}, under an earlier id that was recorded as not done",
-        )
+        Note(case.run_id, case.key, f"{export.place(*lines)}, {remark}")
         for case in cases
         if (lines := _paid(case.earlier_ids, export, wanted))
     ]

@@ -74,11 +74,8 @@ async def _why_left(log: RunService, doubt: StoredDoubt, chosen: Selection) -> s
         return "someone has answered that it happened, but with an unfit result"
     if chosen.error_contains is not None and (several or await _was_resent(log, effect)):
         return "the error describes only the last of several requests"
-    if (
-        several
-        and chosen.before is not None
-        and (await last_request(log, doubt) or math.inf) >= chosen.before
-    ):
+    before = chosen.before
+    if several and before is not None and (await last_request(log, doubt) or math.inf) >= before:
         return "several requests are in doubt, and the last may be later than --before"
     return ""
 

@@ -35,18 +35,8 @@ _SHARED = frozenset(
 _LOCAL_FUSE = frozenset(
     {"fuse-overlayfs", "unionfs", "unionfs-fuse", "mergerfs", "mhddfs", "shfs", "bindfs", "portal"}
     | {"gocryptfs", "cryfs", "encfs", "securefs", "veracrypt"}
-    | {
-        "ntfs",
-        "ntfs-3g",
-        "lowntfs-3g",
-        "exfat",
-        "ext2",
-        "ext4",
-        "fuse2fs",
-        "fuse-ext2",
-        "apfs-fuse",
-        "zfs-fuse",
-    }
+    | {"ntfs", "ntfs-3g", "lowntfs-3g", "exfat"}
+    | {"ext2", "ext4", "fuse2fs", "fuse-ext2", "apfs-fuse", "zfs-fuse"}
 )
 
 
@@ -70,9 +60,8 @@ def _file_system_of(folder: Path) -> str | None:
         return None
     best: tuple[int, str | None] = (-1, None)
     target = os.path.realpath(folder)
-    for line in filter(
-        None, table.split("\n")
-    ):  # A mount path may contain characters that splitlines() treats as line breaks.
+    # A mount path may contain characters that splitlines() treats as line breaks.
+    for line in filter(None, table.split("\n")):
         fields, _, tail = line.partition(" - ")
         mount = _unescaped(fields.split(" ")[4])
         inside = target == mount or target.startswith(mount.rstrip("/") + "/")
