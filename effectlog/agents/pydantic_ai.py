@@ -14,6 +14,7 @@ from typing import Any, ClassVar
 
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.context import attempt_or_none, current_attempt
+from effectlog.agents import recording
 from effectlog.agents.agent_run import (
     MAY_HAVE_ACTED,
     AgentRun,
@@ -23,16 +24,7 @@ from effectlog.agents.agent_run import (
     warn_if_in_tool,
 )
 from effectlog.agents.mcp import SERVER, reported_failure, servers_in
-from effectlog.agents.recording import (
-    McpCall,
-    ToolRule,
-    Tools,
-    as_text,
-    by_once,
-    is_task,
-    record,
-    record_tool,
-)
+from effectlog.agents.recording import McpCall, ToolRule, Tools
 
 try:
     from pydantic import TypeAdapter
@@ -265,9 +257,9 @@ class _Operation:
                 return self.operation.result_codec.dump(await self.operation.handler(params))
 
         with keyed as key:
-            value = await record(attempt, f"agent.{name}", key, request, policy, ctx.model)
+            value = await recording.record(attempt, f"agent.{name}", key, request, policy, ctx.model)
             if name == "model" and not (isinstance(value, dict) and value.keys() & {"parts", "response"}):
-                return ModelResponse([TextPart(as_text(value))])  # It comes from a person.
+                return ModelResponse([TextPart(recording.as_text(value))])  # It comes from a person.
             return self.operation.result_codec.load(value)
 
     async def _call_tool(self, attempt: Attempt, call: ToolCallPart, params: Any) -> Any:  # noqa: C901
@@ -276,8 +268,8 @@ class _Operation:
         schema = None
         if tool is not None and isinstance(tool.toolset, FunctionToolset):
             schema = tool.toolset.tools[tool.original_name].function_schema
-            if is_task(schema.function):
-                call_func = replace(schema, function=by_once(schema.function)).call
+            if recording.is_task(schema.function):
+                call_func = replace(schema, function=recording.by_once(schema.function)).call
                 params = replace(params, tool=replace(tool, call_func=call_func))
         read_only = bool(definition.annotations and definition.annotations.read_only)
         rule = self.tools.rule(call.tool_name, schema and schema.function, read_only=read_only)
@@ -312,7 +304,7 @@ class _Operation:
 
         if rule == "unrecorded":
             return await answered(params.ctx)
-        value = await record_tool(
+        value = await recording.record_tool(
             attempt,
             rule,
             call.tool_name,
