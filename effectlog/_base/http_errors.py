@@ -14,7 +14,6 @@ _NO_STATUS: Final = {"aiosmtplib.errors", "aiohttp.http_exceptions"}
 
 
 def status_of(error: BaseException) -> int | None:
-    """Return the HTTP status of the response attached to an exception."""
     if any(type(one).__module__ in _NO_STATUS for one in (error, attribute(error, "__cause__"))):
         return None
     response = attribute(error, "response")
@@ -43,7 +42,6 @@ def headers_of(error: BaseException) -> dict[str, str]:
 
 
 def aws_metadata(response: Any) -> Mapping[str, Any]:
-    """Return botocore's ``ResponseMetadata``, or an empty mapping."""
     found = response.get("ResponseMetadata") if isinstance(response, Mapping) else None
     return found if isinstance(found, Mapping) else {}
 

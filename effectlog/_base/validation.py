@@ -136,7 +136,6 @@ def is_name(by: object) -> TypeGuard[str]:
 
 
 def refuse_options(what: str, given: Iterable[str], known: Iterable[str]) -> None:
-    """Raise ConfigurationError for an unknown option, and list the known ones."""
     for option in given:
         if option not in known:
             hint = _on_the_task([option]) or f"; it has {'=, '.join(known)}="

@@ -36,7 +36,6 @@ def questions(cli: Invocation, limit: int, after: str | None) -> None:
 
 
 def _answer_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the arguments and options that ``approve`` and ``reject`` share."""
     for option in (
         click.option("--by", required=True, metavar="WHO", help="Your name; stored with the answer."),
         click.option(
@@ -61,8 +60,6 @@ def approve(cli: Invocation, **given: Any) -> None:
 
 
 def _answer(cli: Invocation, verb: str, run: RunName, effect_key: str, **given: Any) -> None:
-    """Record the approval or rejection, and print the run's new state."""
-
     async def decide(log: EffectLog) -> tuple[str, RunState]:
         whole = await run.id(log.run_service)
         return whole, await getattr(log, verb)(whole, effect_key, **given)
@@ -80,9 +77,6 @@ def _answer(cli: Invocation, verb: str, run: RunName, effect_key: str, **given: 
 def reject(cli: Invocation, **given: Any) -> None:
     """Reject an effect permanently. No request is sent, and the run receives your name and reason."""
     _answer(cli, "reject", **given)
-
-
-# --- Questions as text --------------------------------------------------------------------------------------
 
 
 def question_lines(question: QuestionRecord, store: str, *, with_run: bool = False) -> Iterator[str]:

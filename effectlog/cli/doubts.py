@@ -131,7 +131,6 @@ _OPTIONS = {"not_applied": "--not-applied", "new_operation": "--not-applied --ne
 
 
 def _counted_doubts(found: Counter[tuple[str, str]]) -> str:
-    """Format the number of doubts per effect and destination, highest count first."""
     parts = [
         f"{count:,} of {one_line(effect)}" + (f" at {one_line(contract)}" if contract else "")
         for (effect, contract), count in found.most_common()
@@ -174,7 +173,6 @@ async def suggested(
 def doubt_lines(
     doubt: DoubtRecord, commands: Suggested, step: NextStep, *, with_run: bool = False
 ) -> Iterator[str]:
-    """Yield the details of the doubt, then the commands that resolve it."""
     effect = doubt.effect
     yield f"IN DOUBT  {one_line(effect.key)}"
     if with_run:

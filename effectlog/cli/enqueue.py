@@ -138,7 +138,6 @@ def send(cli: Invocation, run: RunName, key: str, value: str, by: str, evidence:
 
 
 def _json_arguments(text: str, name: str) -> list[Any] | dict[str, Any]:
-    """Parse a task's arguments with ``json_value``, accepting only a JSON array or object."""
     parsed = json_value(text, name, '["text", 5]', finite=False)
     if isinstance(parsed, list | dict):
         return parsed

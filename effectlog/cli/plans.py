@@ -22,7 +22,6 @@ apply_option = click.option(
 
 
 def show_plan(cli: Invocation, found: Plan, lines: Iterable[str], remark: str) -> None:
-    """Print the lines, then the plan's warnings, its id and the remark."""
     careful = (f"Careful: {one_line(warning)}" for warning in found.warnings)
     step = (
         f"Nothing is recorded yet. To record {counted(len(found.answers), 'answer')}, add: --apply {found.id}"

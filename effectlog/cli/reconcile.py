@@ -243,9 +243,6 @@ def _moment(text: str, option: str) -> float:
         return read_time_with_offset(text).timestamp()
 
 
-# --- Output -------------------------------------------------------------------------------------------------
-
-
 def _plan_lines(found: Plan, wanted: Wanted) -> Iterator[str]:
     complete = [("complete", wanted.window)] if wanted.window else []
     for word, time in (*complete, *(("checked", time) for time in wanted.checked)):

@@ -130,8 +130,6 @@ _TRACEBACK_LINES = 20
 
 
 class _RunContext(Struct, frozen=True):
-    """Information about a run that is not part of its record."""
-
     wait: str
     """What the run waits for, if it is parked."""
     now: str
@@ -255,10 +253,7 @@ _MARKS = (
 
 
 def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
-    """Yield a table for each kind of record in the run, then the decisions and evidence for its effects.
-
-    With ``whole``, long tables are not abridged.
-    """
+    """Yield a table for each kind of record in the run, then the decisions and evidence for its effects."""
 
     def recent(rows: Sequence[T], is_open: Callable[[T], bool] = lambda _: False) -> Sequence[T]:
         """Return all rows of a short table. For a long one, return recent open rows, then the newest rows."""
@@ -288,7 +283,6 @@ def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
 
 
 def _value_text(value: object) -> str:
-    """Format a value as JSON, truncated if it would fill the screen."""
     text = value_text(jsonable(value))
     if len(text) <= _NEWEST * width():
         return text

@@ -33,7 +33,6 @@ def resolve_store(store: Any) -> Any:
 
 
 def check_store_name(store: str) -> str | None:
-    """Apply ``check_store_path`` to a user-supplied path or SQLite URL."""
     path = sqlite_path(store)
     return None if path is None else check_store_path(path)
 

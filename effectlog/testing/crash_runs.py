@@ -21,7 +21,6 @@ UNDO = "the undo"
 
 
 def undo_name(name: str) -> str:
-    """Return the name of the run that undoes the run with this name."""
     return f"{UNDO} of {name}" if name else UNDO
 
 

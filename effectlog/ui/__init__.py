@@ -5,7 +5,6 @@ Requires the ``ui`` extra.
 
 
 def _lacks_extra(missing: ModuleNotFoundError) -> ModuleNotFoundError:
-    """Return an error that explains how to install the missing dependencies."""
     message = "the web page needs the extra 'ui': pip install jinja2 starlette uvicorn"
     return ModuleNotFoundError(message, name=missing.name)
 

@@ -229,7 +229,6 @@ class FormError(ValueError):
 
 
 def json_value(text: str) -> Any:
-    """Parse the JSON value that the user entered, or raise FormError."""
     if not text.strip():
         raise FormError("Enter the effect's result, or null if it returned nothing. The run will use it.")
     try:

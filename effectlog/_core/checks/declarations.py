@@ -18,7 +18,6 @@ _RETRY_LIBRARIES = ("tenacity", "stamina", "backoff")
 
 
 def check_effect(effect: EffectSpec, function: Any) -> None:
-    """Check an effect as it is declared."""
     if problem := past_horizon(effect, effect.retry, f"effect {effect.name}"):
         warn_caller("retry-past-horizon", problem)
     is_safe = effect.policy is Policy.RESEND or (effect.destination and effect.destination.deduplicates)

@@ -166,18 +166,15 @@ class SubmissionQueue:
         # the entry would never get an outcome.
         self.lock = threading.RLock()
         self.closing = False
-        """Whether the queue has stopped accepting entries."""
         self.waiting: deque[Submission] = deque()
         self._with_store: Sequence[Submission] = ()
         self._taken_at = 0.0
 
     @property
     def idle(self) -> bool:
-        """Whether the queue is empty and the store is not applying a batch."""
         return not self.waiting and not self._with_store
 
     def take(self) -> list[Submission]:
-        """Remove and return the next batch for the store."""
         batch: list[Submission] = []
         size = 0
         with self.lock:
@@ -240,8 +237,6 @@ class SubmissionQueue:
 
 
 class Failure(NamedTuple):
-    """Entries that could not be committed, and why."""
-
     entries: list[Submission]
     error: StoreError
 
@@ -482,7 +477,6 @@ class FastPath:
                     self.go()
 
     def take_failure(self) -> Failure | None:
-        """Return and clear the fast path's last failure."""
         with self._queue.lock:
             failure, self._failure = self._failure, None
         if isinstance(failure, BaseException):

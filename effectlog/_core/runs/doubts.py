@@ -218,7 +218,6 @@ class Kind(Enum):
 
     @property
     def example(self) -> str:
-        """Return the placeholder shown for the value in a command or form."""
         return self.value[1]
 
 

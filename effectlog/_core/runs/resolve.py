@@ -102,7 +102,6 @@ def effect_of(stored: StoredRun, effect_key: str) -> EffectRow | None:
 
 
 def _applied(runtime: Runtime, value: Any, effect: EffectRow | None) -> bytes:
-    """Convert and encode the value of an ``Applied`` answer for storage."""
     declared = effects_named(effect.name) if effect else []
     # If two effects share a name, only the task body knows which it calls, so the worker converts the value.
     applied = (

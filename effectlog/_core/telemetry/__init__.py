@@ -103,7 +103,6 @@ def _decider(command: Decision | c.UndoRun, run: StoredRun | None) -> Traced | N
 
 @harmless(False)
 def traces() -> bool:
-    """Whether a tracer provider is set."""
     return settings.tracer_provider() is not None
 
 

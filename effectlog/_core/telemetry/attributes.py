@@ -74,7 +74,6 @@ def of_request(attempt: ObservedAttempt, call: EffectCall, effect: EffectRow) ->
 
 
 def of_lost_request(run: StoredRun, attempt: AttemptRow, effect: EffectRow) -> Attributes:
-    """Return the attributes of a request that a lost attempt left in doubt."""
     found = of_effect(effect) | _within(run, run.row.task, attempt.number)
     return found | {"effectlog.policy": effect.policy.value, "effectlog.outcome": "unknown"}
 

@@ -30,13 +30,11 @@ _FRESH = 1.0
 
 
 def _runs_by_state(store: OpenStore, fresh: float) -> Values:
-    """Yield the number of runs in each non-terminal state."""
     if (found := store.backlog(fresh)) is not None:
         yield from ((found.states.get(state, 0), {"run.state": state}) for state in _STATES)
 
 
 def _waiting_by_kind(store: OpenStore, fresh: float) -> Values:
-    """Yield the number of parked runs for each kind of wait."""
     if (found := store.parked(fresh)) is not None:
         yield from ((found.get(kind, 0), {"wait.kind": kind.value}) for kind in WAIT_KINDS)
 
@@ -65,7 +63,6 @@ def _by_task(found: dict[str, float] | dict[str, int]) -> Values:
 
 
 def _undecided_doubts(store: OpenStore, fresh: float) -> Values:
-    """Yield the number of effects in doubt that no attempt will resolve automatically."""
     if (found := store.backlog(fresh)) is not None and found.doubts is not None:
         yield found.doubts, {}
 
@@ -77,7 +74,6 @@ def _oldest_doubt(store: OpenStore, fresh: float) -> Values:
 
 
 def _open_questions(store: OpenStore, fresh: float) -> Values:
-    """Yield the number of approval questions that a person can answer now."""
     if (found := store.questions(fresh)) is not None:
         yield found.count, {}
 
@@ -89,15 +85,12 @@ def _oldest_question(store: OpenStore, fresh: float) -> Values:
 
 
 def _paused(store: OpenStore, fresh: float) -> Values:
-    """Yield 1 or 0 for each destination and each reason to pause it."""
     for name, found in (store.pauses(fresh) or {}).items():
         for reason in ("manual", "automatic"):
             yield int(found == reason), {"destination": name, "reason": reason}
 
 
 def _callback(gauge: Gauge) -> Callable[[CallbackOptions], Iterable[Observation]]:
-    """Return an OpenTelemetry callback that reads the gauge for every open store."""
-
     def observe(_: CallbackOptions) -> Iterable[Observation]:
         for store in watched():
             for value, attributes in gauge(store, _FRESH):
@@ -161,8 +154,6 @@ _MOST_ZEROS = 1000
 
 
 class _Meters:
-    """The instruments of one meter provider."""
-
     def __init__(self, provider: MeterProvider) -> None:
         meter = provider.get_meter(NAME, __version__, SCHEMA)
         self._counters: dict[str, Counter] = {
@@ -207,8 +198,6 @@ def _meters_of(provider: MeterProvider) -> _Meters:
 
 
 class _FanOut:
-    """Forwards each metric to several recorders."""
-
     def __init__(self, *listeners: _Meters | Counts) -> None:
         self._listeners = listeners
 
@@ -261,7 +250,6 @@ def _begin(_: Hashable, tasks: tuple[str, ...], __: int) -> None:
 
 
 def _counters_of(tasks: Iterable[str]) -> dict[str, list[dict[str, str]]]:
-    """Return the label sets to initialise for each counter."""
     of_tasks = [{"task": task} for task in tasks]
     effects = [
         {"effect": effect.name, "destination": effect.destination.name if effect.destination else ""}

@@ -40,12 +40,10 @@ _open: list[OpenStore] = []
 
 
 def watch(store: Store, call: Call) -> None:
-    """Expose this store's counts as gauges while the store is open."""
     _open.append(OpenStore(store, call))
 
 
 def unwatch(store: Store) -> None:
-    """Stop exposing the gauges of a closed store."""
     _open[:] = [one for one in _open if one.store is not store]
 
 
@@ -78,7 +76,6 @@ class OpenStore:
         return self._result_of(self._backlog, fresh)
 
     def parked(self, fresh: float) -> dict[str, int] | None:
-        """Return the number of parked runs for each kind of wait."""
         return self._result_of(self._parked, fresh)
 
     def questions(self, fresh: float) -> Questions | None:

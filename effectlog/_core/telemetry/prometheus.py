@@ -78,7 +78,6 @@ class Scraped:
         return ()
 
     def collect(self) -> Iterable[Metric]:
-        """Yield all metrics for the Prometheus registry."""
         yield from self._made.collect()
         if self._ready is not None:
             ready = Metric(

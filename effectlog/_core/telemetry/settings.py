@@ -46,8 +46,6 @@ _TO_BE_LOADED = any(
 
 @dataclass(slots=True)
 class Settings:
-    """The options that ``configure`` sets."""
-
     effect_keys: bool = True
     baggage: bool = False
     own_traces: bool = False

@@ -410,10 +410,7 @@ def _decisions(run: StoredRun, last: AttemptRow | None) -> Iterator[tuple[float,
 
 
 def producer(operation: str, name: str, store: str, attempt: RunningAttempt | None) -> Traced | None:
-    """Start a span for an enqueue or emit.
-
-    If no tracer provider is set, only the caller's trace context, if any, is propagated.
-    """
+    """Start a span for an enqueue or emit. Without a tracer provider, only pass the caller's context on."""
     if tracer_provider() is None:
         carried = _pack(otel.get_current())
         return None if carried is None else Traced(carried)
@@ -452,7 +449,6 @@ def _effect_attributes(run: StoredRun, key: str) -> Attributes:
 
 
 def _describe_decision(command: Decision | c.UndoRun) -> tuple[str, Attributes]:
-    """Return the span name and attributes for a decision."""
     match command:
         case c.SettleEffect():
             outcome = "Applied" if command.applied else "NotApplied"
@@ -553,8 +549,6 @@ def _in_place_of(lost: SpanContext) -> Tracer:
 
 
 class _SameIds:
-    """Replaces the SDK's id generator and returns the lost span's ids."""
-
     def __init__(self, lost: SpanContext, generator: Any) -> None:
         self._lost = lost
         self._generator = generator
@@ -622,7 +616,6 @@ def _parse_span(carried: dict[str, str]) -> SpanContext | None:
 
 
 def _tracer() -> Tracer:
-    """Return the current provider's tracer, or a no-op tracer if no provider is set."""
     return _tracer_of(tracer_provider() or trace.NoOpTracerProvider())
 
 

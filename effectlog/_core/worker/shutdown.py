@@ -277,7 +277,6 @@ class Signals:
         self.close()
 
     def close(self) -> None:
-        """Restore the previous signal handlers and wakeup descriptor."""
         Signals.taking = None
         signal.set_wakeup_fd(-1 if self._loop.is_closed() else self._loops_fd)
         self._restore_all()

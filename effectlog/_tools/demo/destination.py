@@ -92,7 +92,6 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 def main(path: str) -> None:
-    """Serve requests until the demo exits."""
     from effectlog._tools.demo import exit_with_parent  # noqa: F401, PLC0415 - importing it is using it
 
     handler = type("Handler", (_Handler,), {"book": _Book(path)})

@@ -58,7 +58,6 @@ def sell_and_pack(destination: str, order: str, cents: int) -> str:
 
 
 def search(destination: str, order: str) -> Any:
-    """Return what the destination knows of an order."""
     with urllib.request.urlopen(f"{destination}/orders/{order}", timeout=30) as response:  # noqa: S310 - our URL
         return json.load(response)
 

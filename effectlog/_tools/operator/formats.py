@@ -31,7 +31,6 @@ def error_text(error: ErrorInfo | None) -> str:
 
 
 def effect_state(effect: EffectRecord) -> str:
-    """Return an effect's state as the command line and the web page word it."""
     return "in doubt" if effect.in_doubt else str(effect.state) + (" permanently" if effect.final else "")
 
 

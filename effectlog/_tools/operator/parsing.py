@@ -31,7 +31,6 @@ _BOMS = {
 
 
 def plain_dashes(text: str) -> str:
-    """Replace typographic dashes with hyphens."""
     return text.translate(_ONE_DASH)
 
 
@@ -181,7 +180,6 @@ def read_moment(typed: str, now: datetime) -> tuple[datetime, str]:
 
 
 def read_time_with_offset(typed: str) -> datetime:
-    """Parse a time with an explicit offset or UTC suffix, or raise ConfigurationError."""
     time = iso_time(visible(typed))
     if time is None or time.tzinfo is None:
         raise _invalid(typed, "is not a time with an offset", _TIMES.partition(" ")[2])

@@ -31,7 +31,6 @@ class Progress(NamedTuple):
 
 
 async def undos_of(log: RunService, runs: Iterable[RunRow]) -> dict[str, StoredSummary]:
-    """Map each of these runs that has an undo to that undo's run."""
     ended = [run for run in runs if run.state in (RunState.FAILED, RunState.CANCELLED)]
     tasks = await log.engine.read(log.engine.reads.task_names()) if ended else ()
     ids = [run.id for run in ended if PREFIX + run.task in tasks]

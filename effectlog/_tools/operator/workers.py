@@ -91,7 +91,6 @@ async def workers_of(
 
 
 def known_tasks(workers: Iterable[WorkerFacts]) -> frozenset[str]:
-    """Return the tasks that at least one live worker can execute."""
     return frozenset(task for worker in workers if worker.alive for task in worker.tasks)
 
 
@@ -118,10 +117,7 @@ _MOST_RUNNING = 10_000
 
 @dataclass(frozen=True, slots=True)
 class SlotUsage:
-    """The usage of the concurrency slots that are available to one task."""
-
     running: int
-    """The number of the task's runs that are running."""
     example: str | None
     """The id of the task's newest running run."""
     limit: int | None

@@ -278,7 +278,6 @@ def _completed(known: Iterable[Known], window: Window | None) -> dict[Scope, lis
 
 
 def _why_incomplete(completed: list[Known], export: Export) -> str | None:
-    """Return why the export can't be trusted to be complete, or None if it can."""
     absent = [payment for payment in completed if not export.lists(payment.operation_id)]
     if not completed:
         return "no payment is known to have completed in that period, so the file can't be verified"

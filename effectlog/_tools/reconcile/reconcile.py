@@ -101,10 +101,7 @@ def make_plan(
     encoding: str | None = None,
     on_line: Callable[[], object] = lambda: None,
 ) -> Plan:
-    """Read the export files and return a plan for the doubts, without writing to the store.
-
-    Propagates ConfigurationError from ``Export`` and ``Columns``.
-    """
+    """Return a plan for the doubts from the export files. Writes nothing. Raises ConfigurationError."""
     export = Export(
         paths,
         [id_column, *wanted.columns],

@@ -175,7 +175,6 @@ class TimeoutCounter:
         """Called from any thread when the server has no connection left for a pool."""
 
     def record_timeout(self) -> None:
-        """Record that a connection timed out."""
         self.raised += 1
 
 

@@ -76,7 +76,6 @@ class Session:
         return self._up.is_set()
 
     async def wait_up(self, seconds: float) -> bool:
-        """Wait at most ``seconds`` for the session to be up, and return whether it is."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._up.wait()

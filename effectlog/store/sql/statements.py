@@ -95,7 +95,6 @@ class Migration(NamedTuple):
 
 @cache
 def migrations(dialect: str) -> tuple[Migration, ...]:
-    """Return the migrations that create a new store, in order."""
     return _read(dialect, "migrations", _NUMBER_OFFSET)
 
 

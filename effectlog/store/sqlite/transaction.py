@@ -316,7 +316,6 @@ class RunningRuns:
             self._runs[run.row.id] = _Live(run.row.copy(), effects)
 
     def written(self, working_set: WorkingSet) -> None:
-        """Update the cache with the rows that a batch wrote."""
         for run_id, key in working_set.changed_effects:
             live = self._runs.get(run_id)
             if live is not None:

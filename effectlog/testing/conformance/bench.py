@@ -44,8 +44,6 @@ class Topic:
         self.guarantees: list[Guarantee] = []
 
     def guarantee(self, name: str, *, shared: bool = False) -> Callable[[_Check], _Check]:
-        """Register the decorated function as the check of the guarantee ``name``."""
-
         def register(check: _Check) -> _Check:
             self.guarantees.append(Guarantee(name, self.name, shared, check))
             return check

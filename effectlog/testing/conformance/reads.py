@@ -18,8 +18,8 @@ from effectlog.testing.conformance.bench import Bench, Topic, accepted, equal, e
 READS = Topic("reads")
 
 _HOUR = 3600.0
-_LARGE = 50_000
 _BINARY = b"\x00\xff\n"
+_LARGE = 50_000
 """A result size, in bytes, that is much larger than a run's other columns."""
 
 EVENT = "effectlog.conformance"

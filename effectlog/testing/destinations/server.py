@@ -227,8 +227,6 @@ class EffectSeen:
 
 @dataclass(frozen=True, slots=True)
 class _StoredKey:
-    """The request body and response stored for an idempotency key."""
-
     body: str
     status: int
     answer: dict[str, Any]
@@ -327,8 +325,6 @@ _LONGEST_WAIT: Final = 60.0  # seconds; a test that forgets to call ``release`` 
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """An HTTP response."""
-
     status: int
     body: Any
     headers: dict[str, str] = field(default_factory=dict)

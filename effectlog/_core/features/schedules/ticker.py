@@ -36,8 +36,6 @@ _AGAIN = 0.02
 
 
 class Ticker:
-    """Ticks the schedules of one worker's tasks."""
-
     def __init__(self, engine: Engine, make_run: MakeRun) -> None:
         self._next_look = 0.0
         """The monotonic time of the next schedule check."""
@@ -101,7 +99,6 @@ class Ticker:
 
 
 def _log_tick(tick: c.Tick, outcome: c.Outcome, now: float) -> None:
-    """Log a warning if a tick was skipped or missed."""
     if not isinstance(outcome, c.Ticked):
         return
     first, _, timezone = tick.seen

@@ -102,7 +102,6 @@ async def handled_before(log: RunService, run_id: str) -> str | None:
 
 
 async def undo_of(log: RunService, run_id: str) -> StoredSummary | None:
-    """Return the run that undoes this run, if there is one."""
     found = await log.find(RunFilter(limit=1, parent_id=run_id, idempotency_key=child_key(run_id)))
     return found[0] if found else None
 
