@@ -12,6 +12,7 @@ import inspect
 import itertools
 import threading
 import weakref
+from collections import deque
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -20,6 +21,7 @@ from effectlog._base.contract import Destination
 from effectlog._base.internals.callers import users_code
 from effectlog._base.internals.references import would_outlive
 from effectlog._base.validation import texts
+from effectlog._core.context import in_task_body
 from effectlog._core.decorators.functions import plain, qualified_name
 from effectlog._core.decorators.spec import EffectCall, EffectSpec, TaskSpec
 from effectlog._core.keys import Binder, is_same_function
@@ -64,9 +66,8 @@ class _Tasks:
 
     def beside(self, definition: Definition) -> list[TaskSpec]:
         """Return the tasks that are defined in the same enclosing function as ``definition``."""
-        return [
-            self.specs[name] for name, known in self._known.items() if known.where.is_beside(definition.where)
-        ]
+        names = [name for name, known in self._known.items() if known.where.is_beside(definition.where)]
+        return [self.specs[name] for name in names]
 
     def check_aliases(self, spec: TaskSpec, definition: Definition) -> None:
         for other in self.specs.values():
@@ -77,15 +78,16 @@ class _Tasks:
             if known.where.is_same(definition.where) and not would_outlive(known.definition, [other]):
                 continue  # The other task is no longer referenced.
             raise ConfigurationError(
-                f"tasks {other.name!r} ({known.where}) and {spec.name!r} ({definition.where}) both have "
-                f"the alias {min(both)!r}, so one would execute the other's runs; remove the alias from one "
-                "task"
+                f"tasks {other.name!r} ({known.where}) and {spec.name!r} ({definition.where}) both have the "
+                f"alias {min(both)!r}, so one would execute the other's runs; remove the alias from one task"
             )
 
 
 _tasks = _Tasks()
 _effects: weakref.WeakValueDictionary[int, DeclaredEffect] = weakref.WeakValueDictionary()
 """The effects, in declaration order."""
+_declared_in_tasks: deque[tuple[str, bool]] = deque(maxlen=1000)  # A task may generate names without end.
+"""The name and ``after_doubt`` of effects that tasks have declared. They outlive garbage collection."""
 _numbers = itertools.count()
 _one_at_a_time = threading.Lock()
 
@@ -101,8 +103,7 @@ def register(spec: TaskSpec, definition: Definition) -> None:
 def registered() -> Mapping[str, TaskSpec]:
     """Return the registered tasks, keyed by stored name and by alias."""
     specs = dict(_tasks.specs)
-    found = {alias: spec for spec in specs.values() for alias in spec.aliases}
-    return {**found, **specs}
+    return {alias: spec for spec in specs.values() for alias in spec.aliases} | specs
 
 
 def has_tasks() -> bool:
@@ -153,6 +154,8 @@ def declare(effect: DeclaredEffect) -> None:
     with _one_at_a_time:
         _check_rate(effect)
         _effects[next(_numbers)] = effect
+        if in_task_body() and (effect.spec.name, effect.spec.after_doubt) not in _declared_in_tasks:
+            _declared_in_tasks.append((effect.spec.name, effect.spec.after_doubt))
 
 
 def _check_rate(effect: DeclaredEffect) -> None:
@@ -227,9 +230,10 @@ def _all_named(name: str) -> list[DeclaredEffect]:
 
 
 def is_alert(name: str) -> bool | None:
-    """Whether the effect with this stored name has ``after_doubt=True``, or None if it isn't declared."""
-    found = _all_named(name)
-    return all(effect.spec.after_doubt for effect in found) if found else None
+    """Whether every effect with this stored name has ``after_doubt=True``, or None if none was declared."""
+    found = [effect.spec.after_doubt for effect in _all_named(name)]
+    found += [after_doubt for after_doubt in (False, True) if (name, after_doubt) in _declared_in_tasks]
+    return all(found) if found else None
 
 
 def declared_effect(name: str) -> EffectSpec | None:
