@@ -1,0 +1,77 @@
+"""Danger: the list of marks lacks one, or spells a key otherwise than the releases that have stored it."""
+
+from __future__ import annotations
+
+import gzip
+import re
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from effectlog import MarkKind
+from effectlog.store import mark_forms
+
+PACKAGE = Path(mark_forms.__file__).parents[1]
+SAMPLES = Path(__file__).parents[1] / "released" / "stores"
+FORMS = {name: form for name, form in vars(mark_forms).items() if isinstance(form, mark_forms.Form)}
+RELEASED = {
+    "QUESTION": ("question", "2:pay:A/1", ("2", "pay:A/1")),
+    "SENT_AT": ("doubt", "sent:1.2.0.1:pay:A/1", ("1.2.0.1", "pay:A/1")),
+    "LOOKED_UP_AT": ("doubt", "asked:1.2.0:pay:A/1", ("1.2.0", "pay:A/1")),
+    "UNKNOWN_AT": ("doubt", "answered:1.2.0:pay:A/1", ("1.2.0", "pay:A/1")),
+    "OWNERS_DEAD_AT": ("doubt", "dead:1.2.0:pay:A/1", ("1.2.0", "pay:A/1")),
+    "LOOK_AGAIN": ("doubt", "again:7:pay:A/1", ("7", "pay:A/1")),
+    "LOST_ANSWER": ("doubt", "lost/pay:A/1", ("pay:A/1",)),
+    "UNSENT": ("doubt", "unsent/2/pay:A/1", ("2", "pay:A/1")),
+    "REFUSAL": ("doubt", "refusal/1.12/pay.{A}/1\n", ("1", "12", "pay.{A}/1\n")),
+    "FOLLOWED": ("doubt", "way/followed/1/pay:A/1", ("1", "pay:A/1")),
+    "COLLECTED": ("doubt", "way/collected/1/pay:A/1", ("1", "pay:A/1")),
+    "DIVERGED": ("doubt", "way/diverged/2/run:ship A/1", ("2", "run:ship A/1")),
+    "INSIDE": ("doubt", "way/inside/1/01a2", ("1", "01a2")),
+    "ONCE": ("fact", "effectlog:once:shop.pay A 1", ("shop.pay A 1",)),
+    "UNDO_OF": ("fact", "effectlog:undo-of:01a2", ("01a2",)),
+    "UNDO_BEGUN": ("fact", "effectlog:undo", ()),
+    "UNDO_ARGUMENTS": ("doubt", "undo:pay:A/1", ("pay:A/1",)),
+    "MAIL_BODY": ("doubt", "mail_body/mail:9f:1/seal/3c", ("mail:9f:1", "seal/3c")),
+    "MAIL_STATUS": ("doubt", "mail_status/5e1b/1", ("5e1b", "1")),
+}
+"""Each form's kind, a key as the releases write it, and its fields. If a test fails, put the form back."""
+VERSIONS = {"9405030": "0.1", "9de017a": "0.3", "24a55f9": "0.4", "44b12b4": "0.6"}
+"""Some stored samples, each with the first release that has its format."""
+
+
+def forms_of(kind: str, key: str) -> list[str]:
+    return [name for name, form in FORMS.items() if form.fields(MarkKind(kind), key) is not None]
+
+
+@pytest.mark.parametrize("name", FORMS)
+def test_a_form_writes_and_reads_its_released_key_and_no_other_reads_it(name: str) -> None:
+    kind, key, fields = RELEASED[name]
+    assert FORMS[name].id(*fields) == (kind, key)
+    assert FORMS[name].fields(MarkKind(kind), key) == fields
+    assert forms_of(kind, key) == [name]
+    assert forms_of("signal", key) == []
+
+
+@pytest.mark.parametrize("sample", VERSIONS)
+def test_each_stored_note_has_a_form_that_its_release_had(sample: str, tmp_path: Path) -> None:
+    path = tmp_path / "store.db"
+    path.write_bytes(gzip.decompress((SAMPLES / sample / "sqlite" / "store.db.gz").read_bytes()))
+    with closing(sqlite3.connect(path)) as connection:
+        notes = connection.execute(
+            "SELECT kind, mark_key FROM effectlog_marks WHERE kind = 'doubt'"
+        ).fetchall()
+    assert notes
+    for note in notes:
+        (name,) = forms_of(*note)
+        assert FORMS[name].since <= VERSIONS[sample]
+
+
+def test_outside_the_list_of_marks_the_kind_doubt_names_only_a_wait() -> None:
+    files = set(PACKAGE.rglob("*.py")) - {Path(mark_forms.__file__)}
+    lines = [line for path in files for line in path.read_text(encoding="utf-8").splitlines()]
+    named = [line for line in lines if "MarkKind.DOUBT" in line]
+    assert named
+    assert [line for line in named if not re.search("wait", line, re.IGNORECASE)] == []
