@@ -1,7 +1,31 @@
-"""Warns, asks a person or fails the call before a later attempt takes another way than an earlier one.
+"""Acts on non-determinism, just before the request that ``divergence_rule.py`` finds to skip an earlier step.
 
-``earlier_steps.py`` has the steps that the attempt hasn't come past, and ``divergence_rule.py`` decides which
-of them count. A first attempt never comes here.
+1. By default, effectlog warns and sends. With ``on_divergence="hold"``, it holds the run until a person
+decides. Without that option, a task with ``ignore=`` fails its call. A first attempt is never checked::
+
+    send("a" if first else "b")
+    crash()
+    # Attempt 1 sends a. Attempt 2 warns, sends b.
+    # With on_divergence="hold": Attempt 1 sends a. Attempt 2 is held.
+    # With ignore="card": Attempt 1 sends a. Attempt 2 raises EffectConflict.
+
+2. If a person rejects a resend, the task gets the effect's earlier error, and so takes its earlier branch.
+For a new step, it gets EffectRejected::
+
+    if not attempt_to("a", Refused):
+        send("b")
+    if first:
+        raise LookupError("a bug")
+    # With on_divergence="hold": Attempt 1 sends a, sends b. Attempt 2 is held. A person rejects. Attempt 3
+    # sends nothing.
+
+3. Concurrent work may reach its steps in any order, so a request first waits briefly for it to catch up::
+
+    if first:
+        await send_async("a")
+        crash()
+    await asyncio.gather(send_async("b"), send_async("a"))
+    # Attempt 1 sends a. Attempt 2 sends b.
 """
 
 from __future__ import annotations
@@ -43,9 +67,9 @@ _POLL = 0.005
 
 
 async def check_effect(call: CallState) -> None:
-    """Get any approval that the request needs, and report it if it takes another way.
+    """Get any approval that the request needs, and report it if it is non-determinism.
 
-    If a person rejects a resend, the task gets the effect's earlier error, and so goes its earlier way.
+    If a person rejects a resend, the task gets the effect's earlier error, and so takes its earlier branch.
     """
     check_request(call)
     attempt, key, spec, effect = call.attempt, call.call.key, call.spec, call.effect
@@ -83,7 +107,7 @@ async def check_run(
 
 
 def check_return(attempt: Attempt) -> None:
-    """Like ``check_run``, before a result goes to a calling run, whose next request would rest on it."""
+    """Like ``check_run``, before a result goes to a calling run, whose next request depends on it."""
     earlier, task, key = attempt.journal.earlier_steps, attempt.task, "run:return"
     if earlier is not None and attempt.run.parent_id is not None:
         missed = missed_steps(earlier.intent(key, task.name, None), earlier.ahead(), strict=task.is_strict)
@@ -99,7 +123,7 @@ def _check_step(attempt: Attempt, key: str, task: str, what: str, missed: Sequen
 async def _missed(
     attempt: Attempt, key: str, name: str, tried: Place | None, is_async: bool
 ) -> list[EarlierStep]:
-    """Return the steps that the request would overtake, once concurrent work has replayed what it can."""
+    """Return the steps that the request would skip, once concurrent work has replayed what it can."""
     earlier: EarlierSteps = attempt.journal.earlier_steps
 
     def missed(*, concurrent: bool = False) -> list[EarlierStep]:
@@ -109,7 +133,7 @@ async def _missed(
     in_body = attempt.body.is_main_caller
     if tried is not None and in_body:
         earlier.resumed_at = max(earlier.resumed_at, tried)
-    if not missed() or is_rejected(attempt, key):  # A rejected step is never sent, so it overtakes nothing.
+    if not missed() or is_rejected(attempt, key):  # A rejected step is never sent, so it skips nothing.
         return []
     may_be_item = not (in_body or missed(concurrent=True))
     earlier.waiting.append(caller := running_task())
@@ -180,7 +204,7 @@ def _report(attempt: Attempt, key: str, name: str, what: str, missed: Sequence[E
 
 
 class Divergence(NamedTuple):
-    """A step that went ahead on another way, and the first step that it missed."""
+    """A step that went ahead on another branch, and the first step that it skipped."""
 
     key: str
     step: str

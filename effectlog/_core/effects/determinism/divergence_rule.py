@@ -1,7 +1,33 @@
-"""Decides whether a request takes another way than the run's earlier attempts. Pure.
+"""Decides whether a request is non-determinism, because it skips a step of an earlier attempt. Pure.
 
-A step is an effect or another run. Before a request, the attempt must have come past every step that an
-earlier attempt may have applied. Otherwise the request may replace that step, or come too late for it.
+1. Before a new step, an attempt must have reached every step that an earlier one may have applied. Otherwise
+the new step may replace that one, or come too late for it. Only the first such request is reported::
+
+    if first:
+        send("refund")
+        crash()
+    send("ship")
+    send("receipt")
+    # Attempt 1 sends refund. Attempt 2 warns, sends ship, sends receipt.
+
+2. A resend is checked only against the steps after its earlier request, because those may be reactions to its
+error. It counts even if the attempt would reach them later::
+
+    try:
+        send("a", Lost)
+    finally:
+        send("unlock")
+    # Attempt 1 sends a, sends unlock. Attempt 2 warns, sends a.
+
+3. By default, the rule assumes that a task may skip the steps before one that it resends, as a loop skips its
+finished items. It assumes the same of a batch's other items. A strict task takes no such guess for proof::
+
+    if first:
+        send("a")
+    send("b", Refused)
+    send("c")
+    # Attempt 1 sends a, sends b. Attempt 2 sends b, sends c.
+    # With on_divergence="hold": Attempt 1 sends a, sends b. Attempt 2 sends b, is held.
 """
 
 from __future__ import annotations
@@ -28,7 +54,7 @@ class EarlierStep(NamedTuple):
     what: str
     """Its description, such as ``effect 'refund'``."""
     minor: bool = False
-    """Whether it counts only as the reaction to another function's error, as a received signal does."""
+    """Whether skipping it matters only to a resend whose error it may have answered, as for a signal."""
 
 
 class Intent(NamedTuple):
@@ -42,7 +68,7 @@ class Intent(NamedTuple):
     excused: int = 0
     """The steps up to this attempt were reported already, or were only a loop's other items."""
 
-    # The next three suggest that the missed steps are a batch's other items. None of them is proof.
+    # For rule 3. These suggest that the skipped steps are a batch's other items, but none is proof.
     concurrent: bool = False
     """Whether other work of the attempt may be waiting for this call, as for its place in a pool."""
     resumed_at: Place = START
@@ -52,9 +78,9 @@ class Intent(NamedTuple):
 
 
 def missed_steps(intent: Intent, ahead: Sequence[EarlierStep], *, strict: bool) -> list[EarlierStep]:
-    """Return the first steps that the request would overtake: one more than a message names, at most.
+    """Return the first steps that the request would skip: one more than a message names, at most.
 
-    ``ahead`` has the steps that the attempt hasn't come past, in order. ``strict`` takes no guess for proof.
+    ``ahead`` has the steps that the attempt hasn't reached, in order. ``strict`` takes no guess for proof.
     """
     if not strict and _seems_independent(intent, ahead):
         return []
@@ -65,7 +91,7 @@ def missed_steps(intent: Intent, ahead: Sequence[EarlierStep], *, strict: bool) 
 
     if intent.tried is None:
         return since(START if strict else intent.resumed_at)
-    # What preceded a request can't be a reaction to it, and was checked before that request.
+    # Rule 2. What preceded a request can't be a reaction to it, and was checked before that request.
     later = since(intent.tried)
     if intent.followed and not later:  # The clock may have been set back in between.
         return since((intent.tried[0], -math.inf))

@@ -1,7 +1,34 @@
-"""Finds the steps of a run's earlier attempts, and follows how far this attempt has come past them.
+"""Finds the steps of a run's earlier attempts, and tracks which of them this attempt has yet to reach.
+
+1. An effect counts if it may have been applied, so if it has completed or is in doubt. A failed effect
+doesn't count, and neither does an alert::
+
+    if first:
+        attempt_to("a", Refused)
+        alert()
+        crash()
+    send("b")
+    # Attempt 1 sends a, sends alert. Attempt 2 sends b.
+
+2. A child run counts too, unless it has failed or was cancelled before it applied anything::
+
+    if first:
+        child("a")  # A task with a key, which sends "a".
+        crash()
+    send("b")
+    # Attempt 1 sends a. Attempt 2 warns, sends b.
+
+3. An attempt reaches a step by calling it, even if the call is replayed. But if an earlier attempt has ended
+at an effect in doubt, and the resend leaves it in doubt, to go on without it is another branch::
+
+    try:
+        send("a", Lost, Lost)
+    except TimeoutError:
+        crash()
+    send("b")
+    # Attempt 1 sends a. Attempt 2 sends a, warns, sends b.
 
 The steps are read from the journal and from the run's children, so a first attempt need not record them.
-Marks add what those records can't say. They have the kind ``DOUBT``, which earlier builds ignore.
 """
 
 from __future__ import annotations
@@ -80,7 +107,7 @@ class EarlierSteps:
         diverged = [(key, int(number) - 1) for (number, key), _ in forms.DIVERGED.find(marks)]
         self._in_batch, self._excused = bool(collected), dict(sorted(collected + diverged))
         self.reported = 0 if attempt.task.ignore else max((number for _, number in diverged), default=0)
-        """The steps up to this attempt concern no new step, because the run has taken another way since.
+        """The steps up to this attempt concern no new step, because the run has taken another branch since.
 
         With ``ignore=``, this call's values may take yet another.
         """
@@ -109,8 +136,8 @@ class EarlierSteps:
         for effect in self._attempt.run.effects:
             if alerts[effect.name] or not may_be_applied(self._attempt, effect):
                 continue
-            # Django's mail can declare none of the cures, and a deploy may have removed an effect.
-            # But lent values may change a mail's key.
+            # A Django mail can't be declared as an alert, and a deploy may have removed an effect.
+            # But ignored arguments may change a mail's key.
             removed = alerts[effect.name] is None and not _calls_tool(effect)
             minor = (effect.name == MAIL and not self._attempt.task.ignore) or (removed and not strict)
             place = effect.attempt, effect.finished_at or effect.started_at
@@ -163,7 +190,7 @@ class EarlierSteps:
     # --- this attempt's progress ---------------------------------------------------------------
 
     def ahead(self) -> list[EarlierStep]:
-        """Return the steps that this attempt hasn't come past, in order."""
+        """Return the steps that this attempt hasn't reached, in order."""
         with self._lock:
             return list(self._ahead.values())
 
@@ -182,10 +209,7 @@ class EarlierSteps:
         return now - since
 
     def note_doubt(self, key: str) -> None:
-        """Note an error that leaves the step in doubt.
-
-        If an earlier attempt has ended at this step, the task has never gone on without it: it stays ahead.
-        """
+        """Note an error that leaves the step in doubt, so that it may not count as reached (rule 3)."""
         if (step := self._unanswered.get(key)) is not None:
             with self._lock:
                 self._ahead = _in_order([*self._ahead.values(), step])

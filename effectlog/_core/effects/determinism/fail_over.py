@@ -1,8 +1,33 @@
-"""Records a ``not_applied=`` error after which the task goes on, so that a fail-over pays only one provider.
+"""Replays a refusal that the task has caught, so that a fail-over pays only one provider.
 
-Each such refusal is stored in a mark, ahead of the task's next step, and later attempts get it in place of a
-request. If the task raises, ``fail_over_rule`` decides which effects are sent again. The marks have the kind
-``DOUBT``, which 0.2 neither reads nor shows.
+1. If the task catches a refusal and goes on to another step, effectlog records the error ahead of that step.
+Later attempts get the error in place of a request, so they take the same branch::
+
+    try:
+        send("a", Refused)
+    except Refused:
+        send("b")
+    crash()
+    # Attempt 1 sends a, sends b. Attempt 2 sends nothing.
+
+2. An alert is no such step, because it replaces nothing. So the retry sends the effect again::
+
+    if not attempt_to("a", Refused):
+        alert()
+    crash()
+    # Attempt 1 sends a, sends alert. Attempt 2 sends a.
+
+3. A repeat of the same effect is none either. If a step follows several refusals, all are replayed::
+
+    if not any(attempt_to("a", Refused, Refused) for _ in range(2)):
+        send("b")
+    crash()
+    # Attempt 1 sends a, sends a, sends b. Attempt 2 sends nothing.
+
+If an attempt ends with an error, ``fail_over_rule.py`` decides which refusals are still replayed.
+
+Release 0.2 ignores these records, so its workers send such an effect again. If one of them, or a person, may
+have had the effect applied, its refusals are *overruled*: a replay would make the fallback pay as well.
 """
 
 from __future__ import annotations
@@ -49,7 +74,7 @@ def _place(mark: MarkRow) -> tuple[int, ...]:
     return tuple(map(int, (forms.REFUSAL.fields(mark.kind, mark.key) or ())[:2]))
 
 
-def _turned_away(mark: MarkRow) -> bool:
+def _led_to_run_or_signal(mark: MarkRow) -> bool:
     """Whether the task went on to a run or a signal, of which the journal's effects say nothing."""
     return not (mark.evidence or "").startswith(TO_EFFECT)
 
@@ -66,7 +91,7 @@ def latest_refusal(run: StoredRun, effect: EffectRow) -> bytes | None:
 
 
 def _still_replayed(run: StoredRun) -> Iterator[tuple[EffectRow, list[MarkRow], bool]]:
-    """Yield each effect that has refusals, their marks, and whether 0.2 has sent it in spite of them."""
+    """Yield each effect that has refusals, their marks, and whether a worker of 0.2 has sent it since."""
     found: dict[str, list[MarkRow]] = defaultdict(list)
     last_attempt = {}
     for key, mark in _marks(run):
@@ -81,17 +106,16 @@ def _still_replayed(run: StoredRun) -> Iterator[tuple[EffectRow, list[MarkRow], 
 
 
 def recorded_refusals(run: StoredRun) -> dict[str, list[MarkRow]]:
-    """Return the marks of the errors that the run's next attempt replays, in order, by effect key."""
-    # If 0.2 or a person has had the effect applied since, a replay would lead to its replacement as well.
+    """Return the marks of the errors that the next attempt replays, by effect key. Omit overruled ones."""
     return {
         effect.key: marks
-        for effect, marks, ignored in _still_replayed(run)
+        for effect, marks, sent_since in _still_replayed(run)
         if effect.state is EffectState.FAILED
-        or (not ignored and (effect.unsettled or not effect.resolved_by))
+        or (not sent_since and (effect.unsettled or not effect.resolved_by))
     }
 
 
-# --- What an attempt tells it -------------------------------------------------------------------------------
+# --- An attempt's errors and steps --------------------------------------------------------------------------
 
 _creating = threading.Lock()
 _MARGIN, _LONGEST_WAIT = 0.1, 600.0
@@ -106,11 +130,7 @@ def load_refusals(attempt: Attempt) -> None:
 
 
 def check_request(call: CallState) -> None:
-    """Stop the request of a refused effect that seemed applied, or was in doubt, when the attempt began.
-
-    The attempt hasn't replayed the refusal, because the replacement could then pay as well. But the
-    replacement may have paid already, so the attempt must not send the effect either.
-    """
+    """Stop the request of an effect with overruled refusals, because its fallback may have paid already."""
     attempt, key = call.attempt, call.call.key
     if attempt.errors.refusals is None or key not in attempt.errors.refusals.overruled:
         return
@@ -149,8 +169,8 @@ def note_step(attempt: Attempt, what: str) -> list[c.Mark]:
     return refusals.note_step(what, None) if refusals is not None and in_task_body() else []
 
 
-def _is_passed(call: CallState) -> bool:
-    """Whether the attempt has come past an effect that a later one could send."""
+def _is_reached(call: CallState) -> bool:
+    """Whether the attempt has reached an effect that a later attempt could send."""
     effect, earlier = call.effect, call.attempt.journal.earlier_steps
     return not (effect is None or effect.settled_for_good or (earlier and earlier.is_ahead(effect.key)))
 
@@ -175,7 +195,7 @@ class CaughtErrors:
         self._recorded = recorded
         """The effects whose refusals the next attempt would replay, with earlier attempts' marks."""
         self.overruled = overruled
-        """The effects whose refusals aren't replayed, because 0.2 or a person may have had them applied."""
+        """The effects whose refusals aren't replayed, because they may have been applied since."""
         self._reached: set[str | None] = set()
         """The descriptions of this attempt's steps."""
         self._waited: set[str] = set()
@@ -222,8 +242,8 @@ class CaughtErrors:
                 return marks.popleft()
         unsent = effect.state is EffectState.FAILED and not effect.final
         if unsent and last.evidence not in self._reached and key not in self._waited:
-            # Last time, the task had given up by now. A loop with a deadline still has time, because replays
-            # are fast. So take as long as before.
+            # The earlier attempt had failed over by now. Replays are fast, so a retry loop with a deadline
+            # still has time, and would send. So take as long as before, and replay the error once more.
             self._waited.add(key)
             began = [one.started_at for one in attempt.run.attempts if one.number == _place(last)[0]]
             await Sleep(attempt, min(last.at - max([effect.started_at, *began]) + _MARGIN, _LONGEST_WAIT))
@@ -242,7 +262,7 @@ class CaughtErrors:
             in_body = self._attempt.body.is_main_caller
             failure = Failure(next(self._numbers), key, in_body, mark is not None, site=users_site())
             self._first.setdefault(key, failure)
-            if mark is None and _is_passed(call):
+            if mark is None and _is_reached(call):
                 self._unfollowed[failure.at] = key
                 if (task := running_task()) is not None:
                     self._of_task.setdefault(task, []).append(failure.at)
@@ -341,18 +361,23 @@ class CaughtErrors:
         return isinstance(error, EffectLogError | asyncio.CancelledError | KeyboardInterrupt)
 
     def stop_replaying(self) -> Decision:
-        """Submit the marks that let the next attempt send what the body's error asks for."""
+        """Apply ``fail_over_rule.py`` to the attempt's error, and record which effects are sent again."""
         attempt = self._attempt
         applied = {key for key, effect in attempt.journal.items() if effect.state is not EffectState.FAILED}
         # The latest attempt that has taken a step which this one didn't reach. A run or a signal counts too.
         further = max(
             [attempt.journal[key].attempt for key in applied - attempt.calls.called]
-            + [_place(mark)[0] for marks in self.to_replay.values() for mark in marks if _turned_away(mark)],
+            + [
+                _place(mark)[0]
+                for marks in self.to_replay.values()
+                for mark in marks
+                if _led_to_run_or_signal(mark)
+            ],
             default=0,
         )
         refusals = [
             first._replace(
-                superseded=any(_place(mark)[0] <= further or _turned_away(mark) for mark in earlier)
+                superseded=any(_place(mark)[0] <= further or _led_to_run_or_signal(mark) for mark in earlier)
             )
             for key, earlier in self._recorded.items()
             if (first := self._first.get(key)) is not None

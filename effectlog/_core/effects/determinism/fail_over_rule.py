@@ -1,8 +1,58 @@
-"""Decides which refused effects the next attempt sends again, after a task has raised an error. Pure.
+"""Decides, after a task's error, which caught refusals the retry replays, and which it sends. Pure.
 
-A refusal is a ``not_applied=`` error. A step is an effect, a new run or a wait for a signal that follows one.
-If a step may have replaced the effect, sending the effect again could pay twice. If the task raises in order
-to get the effect sent, replaying the refusal would drop it. How the attempt ended tells the two apart.
+If the task went on to a fallback, a resend pays twice. If it only went on to other work, a replay drops the
+effect. The journal can't tell which it was, so the error that ends the attempt decides.
+
+1. The refusal is replayed if a later step may have been applied, and the task ends with a later effect's
+error. An error that is raised in an effect's handler, or ``from`` its error, counts as that effect's::
+
+    if not attempt_to("a", Refused):
+        send("b")
+    send("receipt", Refused)
+    # Attempt 1 sends a, sends b, sends receipt. Attempt 2 sends receipt.
+
+2. The effect is sent again if no later step may have been applied::
+
+    if not attempt_to("a", Refused):
+        send("b", Refused)
+    # Attempt 1 sends a, sends b. Attempt 2 sends a.
+
+3. It is sent again if the task ends with that very refusal. If a later step may have been applied, this
+resend is non-determinism, which ``divergence.py`` reports. The same holds for rule 4::
+
+    try:
+        send("a", Refused)
+    except Refused:
+        send("b")
+        raise
+    # Attempt 1 sends a, sends b. Attempt 2 warns, sends a.
+
+4. All refused effects are sent again if the task raises an error of its own, or one that it has kept past
+another step. That is how a loop reports its failures. With ``ignore=``, this needs ``on_divergence="hold"``::
+
+    sent = [attempt_to("a", Refused), attempt_to("b"), attempt_to("c", Refused)]
+    if not all(sent):
+        raise LookupError("some are unsent")
+    # Attempt 1 sends a, sends b, sends c. Attempt 2 warns, sends a, sends c.
+
+5. A resend is no non-determinism if the task has raised the error in an ExceptionGroup, and only other items
+of the same loop have followed it. Calls count as one loop's if they come from the same line::
+
+    errors = []
+    for item in [("a", Refused), ("b",)]:
+        attempt_to(*item, collect=errors)
+    if errors:
+        raise ExceptionGroup("unsent", errors)
+    # With on_divergence="hold": Attempt 1 sends a, sends b. Attempt 2 sends a.
+
+6. An attempt that ends with a replayed refusal doesn't count against ``max_attempts``, because the
+destination may be back::
+
+    if first and not attempt_to("a", Refused):
+        send("b", Lost)
+    send("a", Refused)
+    # With retry=Retry(max_attempts=2): Attempt 1 sends a, sends b. Attempt 2 sends nothing. Attempt 3 warns,
+    # sends a.
 """
 
 from __future__ import annotations
@@ -15,10 +65,10 @@ from typing import NamedTuple
 
 
 class Failure(NamedTuple):
-    """An error that a call has raised in the attempt. It need not be a refusal."""
+    """An error that an effect has raised in this attempt. It need not be a refusal."""
 
     at: int
-    """Failures and steps are numbered in one sequence."""
+    """Its position in the attempt. Failures and steps share one counter."""
     key: str
     in_body: bool = True
     """Whether the task's own thread or asyncio task got it. Others, such as a pool's, only pass it on."""
@@ -28,30 +78,31 @@ class Failure(NamedTuple):
     grouped: bool = False
     """Whether the task has raised it in an exception group, which names all that the task wants sent."""
     site: int = 0
-    """Where the task has made the call."""
+    """A hash of the line of the call and of its callers. The items of one loop share it."""
     handled: bool = False
-    """Whether the task has ended over another error, which only arose in this one's handler."""
+    """Whether the attempt has ended with another error, which was raised in this one's handler."""
 
 
 class LaterStep(NamedTuple):
-    """A step of the attempt that may have been applied."""
+    """A step of this attempt that has followed a failure, and may have been applied."""
 
     at: int
     key: str | None
     """The effect's key, or None for a run or a signal."""
     in_body: bool = True
     handles: Collection[int] = ()
-    """The failures in whose handlers the step began."""
+    """The positions of the failures in whose handlers the step began."""
     in_doubt: bool = False
     site: int = 0
 
 
 class Decision(NamedTuple):
     resend: list[str]
-    """The effects whose refusals are no longer replayed."""
+    """The effects whose refusals are no longer replayed (rules 2 to 4)."""
     collected: list[str]
-    """The effects whose errors the task has raised in a group, and which no step has replaced."""
+    """The failed items of a batch, whose resend is no non-determinism (rule 5)."""
     uses_try: bool
+    """Whether the attempt counts against ``max_attempts`` (rule 6)."""
 
 
 def decide(
@@ -66,11 +117,11 @@ def decide(
 
     ``refusals`` has the first failure of each such effect in this attempt. ``ending`` has the failures that
     the task has raised or wrapped, and is empty for an error of its own. ``strict`` takes no guess for proof.
-    If another way ``stops`` the task, only a replayed refusal lets it finish, so no loop is assumed.
+    If non-determinism ``stops`` the task, only a replayed refusal lets it finish, so rule 4 is off.
     """
     key_at = {last.at: last.key for last in ending}
     named = set(key_at.values())
-    # A loop that collects failures ends in one of these two ways.
+    # Rule 4.
     wants_all = not stops and (not ending or any(_was_kept(last, steps) for last in ending))
     resend, left_new = [], False
     for refusal in refusals:
@@ -82,12 +133,12 @@ def decide(
     replaced = {key_at[at] for step in steps for at in step.handles if key_at.get(at, step.key) != step.key}
     replaced |= {refusal.key for refusal in refusals if refusal.superseded or any(_since(refusal, doubts))}
     collected = [key for key in _items(ending, steps, strict) if key and key not in replaced]
-    # Without a try for a new refusal, two effects could take turns at being replayed for ever.
+    # Rule 6. A newly recorded refusal does count, or two effects could fail by turns for ever.
     return Decision(resend, collected, uses_try=left_new or not any(last.replayed for last in ending))
 
 
 def _items(ending: Sequence[Failure], steps: Sequence[LaterStep], strict: bool) -> Iterator[str]:
-    """Yield the grouped failures that only other items have followed, and nothing like a refund."""
+    """Yield the grouped failures that only other items have followed, and nothing like a refund (rule 5)."""
     uses = Counter(step.site for step in steps)
 
     @cache
@@ -107,14 +158,14 @@ def _since(failure: Failure, steps: Sequence[LaterStep]) -> Iterator[LaterStep]:
 
 
 def _was_kept(failure: Failure, steps: Sequence[LaterStep]) -> bool:
-    """Whether the task has left the error's handler, taken a step, and only then raised the error."""
+    """Whether the task has left the error's handler, taken a step, and only then raised it (rule 4)."""
     if failure.grouped or not failure.in_body:
         return False
     return any(step.in_body and failure.at not in step.handles for step in _since(failure, steps))
 
 
 def _may_be_replaced(refusal: Failure, steps: Sequence[LaterStep], ending: Collection[int]) -> bool:
-    """Whether a step has followed. An alert about a later error that ends the attempt doesn't count."""
+    """Whether a step has followed (rule 2). One that handles the attempt's last error doesn't count."""
     return refusal.superseded or any(
         not any(at > refusal.at and at in ending for at in step.handles) for step in _since(refusal, steps)
     )

@@ -1,7 +1,22 @@
-"""Notices an effect that starts in the error handler of another effect, which may have been applied.
+"""Notices an effect that starts in the ``except`` block for another effect, which may have been applied.
 
-If the handler is for a timeout and the other call has returned, the run is released, and its next attempt
-replays that call. If the other effect has ``hold`` or a look-up and is in doubt, the fallback warns.
+1. If the other effect is in doubt, and has ``"hold"`` or a look-up, the fallback warns and is sent. An alert
+doesn't warn. Nor does a ``finally`` block, which only the source file tells from an ``except`` block::
+
+    try:
+        send_held("a", Lost)
+    except TimeoutError:
+        send("b")
+    # Attempt 1 sends a, warns, sends b, is held.
+
+2. If the block handles a timeout, but the other call has returned meanwhile, the fallback is not sent. The
+run is released, and its next attempt gets that call's result::
+
+    try:
+        await too_late(send_async("a"))  # Raises TimeoutError although "a" has returned.
+    except TimeoutError:
+        await send_async("b")
+    # Attempt 1 sends a. Attempt 2 sends nothing.
 """
 
 from __future__ import annotations

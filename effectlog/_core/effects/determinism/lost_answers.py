@@ -1,7 +1,22 @@
 """Keeps the error of an unanswered request, and raises it in place of a resend's refusal.
 
-A refused resend says nothing about the earlier request. A caller that took it for "not sent" would fail over,
-and pay twice. The marks have the kind ``DOUBT``, which earlier builds ignore.
+1. A refused resend says nothing about the earlier request, which may have been applied. So the effect stays
+in doubt, and the task gets the earlier error again, or TimeoutError after a crash. It doesn't fail over::
+
+    try:
+        send("a", Lost, Refused)
+    except Refused:
+        send("b")
+    # Attempt 1 sends a. Attempt 2 sends a. Attempt 3 sends a.
+
+2. A failure to connect leaves a doubt too, unless ``not_applied=`` has it. But no answer was lost, so the
+task gets the resend's own error::
+
+    try:
+        send("a", ConnectionRefusedError, Refused)
+    except Refused:
+        send("b")
+    # Attempt 1 sends a. Attempt 2 sends a, warns, sends b.
 """
 
 from __future__ import annotations

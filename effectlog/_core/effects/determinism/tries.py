@@ -1,7 +1,29 @@
 """Decides what an effect does when a later call of a task with ``ignore=`` gives it other arguments.
 
-After a failure, they get a new record, such as ``charge (try 2)``. That is a new step, so ``divergence.py``
-stops it while an earlier try, or any other step that it skips, may have been applied.
+Each call of such a task is one attempt. In the examples, ``card`` is another value in each call.
+
+1. If the effect has failed, other arguments get a new record and a new operation id. That is a new step, so
+``divergence.py`` checks it. The same arguments keep their record, and get a ``final=`` error again::
+
+    send("charge", Declined, card=card)
+    # With ignore="card": Attempt 1 sends charge. Attempt 2 sends charge (try 2).
+
+2. If the effect is in doubt, other arguments could pay twice, so the call fails::
+
+    send("charge", Lost, card=card)
+    # With ignore="card": Attempt 1 sends charge. Attempt 2 raises EffectConflict.
+
+3. If it has completed, its result is replayed with a warning. That needs the task to ignore the parameter::
+
+    send("charge", card=card)
+    send("receipt", Refused)
+    # With ignore="card": Attempt 1 sends charge, sends receipt. Attempt 2 warns, sends receipt.
+
+4. But if a later effect has failed for good, the replay would hide the new value from it. So the call fails::
+
+    send("attach", card=card)
+    send("charge", Declined)
+    # With ignore="card": Attempt 1 sends attach, sends charge. Attempt 2 raises EffectConflict.
 """
 
 from __future__ import annotations
@@ -48,7 +70,7 @@ def _choose(attempt: Attempt, call: EffectCall) -> EffectCall:
     if effect.state is EffectState.FAILED or call.spec.after_doubt:
         return replace(call, key=unused)
     other = f"another {', '.join(map(repr, names))}"
-    # A later decline may be about the value that this effect has passed on, such as an attached card.
+    # Rule 4. A later decline may be about the value that this effect has passed on, such as an attached card.
     declined = any(one.final and one.started_at > effect.started_at for one in attempt.run.effects)
     if effect.unsettled or declined or not attempt.task.ignore.issuperset(names):
         raise conflict(attempt, call.key, f"effect {call.key!r} with {other}", "it", call.key, names)
