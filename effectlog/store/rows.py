@@ -141,7 +141,7 @@ class Question(Struct, frozen=True):
     attempt: int = 0
     until: float | None = None
     missed: str | None = None
-    """The steps of an earlier attempt that the request would overtake, if it takes another way."""
+    """The steps of an earlier attempt that the request would skip, if it takes another branch."""
 
 
 class Verdict(Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""Tells each worker when to look for work, through a *lookout*. This is not part of the public protocol."""
+"""Tells each worker when to look for work, through a *poller*. This is not part of the public protocol."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from effectlog.store.rows import StoredRun
 
 
 class Claimant(Struct, frozen=True):
-    """A worker, as its lookout knows it. The functions are thread-safe.
+    """A worker, as its poller knows it. The functions are thread-safe.
 
     ``wake(True)`` makes it claim, ``wake(False)`` read ``look_at`` again, and ``alarm()`` check other owners.
     """
@@ -68,7 +68,7 @@ class Poller(Protocol):
 
 
 class AlwaysAlert:
-    """The lookout on a store whose workers don't take turns: every worker answers every change."""
+    """The poller on a store whose workers don't take turns: every worker answers every change."""
 
     ready = False
     due_from = -math.inf
@@ -97,5 +97,5 @@ class TakesTurns(Protocol):
     """A store that shares out the looking. Any other gets ``AlwaysAlert``."""
 
     def lookout(self, worker: Claimant) -> Poller:
-        """Return a lookout for the worker. Thread-safe."""
+        """Return a poller for the worker. Thread-safe."""
         ...

@@ -90,7 +90,7 @@ class CrashReport:
 
     @property
     def notices(self) -> list[str]:
-        """Like ``problems``, for each change of a task's way that may be harmless. ``ok`` ignores them."""
+        """Like ``problems``, for each change of branch that may be harmless. ``ok`` ignores them."""
         return _distinct((text, result.fault) for result in self.results for text in result.notices)
 
     @property
@@ -170,7 +170,7 @@ class Calls:
     names: dict[str, str] = field(default_factory=dict)
     """The names of the runs that have called an effect, by id."""
     divergences: dict[str, list[Divergence]] = field(default_factory=dict)
-    """The steps that went ahead on another way, by the name of their run."""
+    """The steps that went ahead on another branch, by the name of their run."""
 
     @contextlib.contextmanager
     def around(self, request: Request) -> Iterator[None]:
@@ -376,7 +376,7 @@ def _sent_twice(effect: str, own: str, calls: Calls) -> list[str]:
 
 
 def took_another_branch(record: RunRecord, without_fault: RunRecord) -> bool:
-    """Whether the task got other refusals, or was held before another way, and so may have other effects."""
+    """Whether the task got other refusals, or was held for non-determinism, and so may have other effects."""
     both = record, without_fault
     one, other = ({effect.key for effect in run.effects if _stays_refused(effect)} for run in both)
     held = any(question.missed for run in both for question in run.questions)
@@ -399,7 +399,7 @@ def _resend_was_refused(record: RunRecord, without_fault: RunRecord) -> bool:
 
 
 def _divergences(runs: Runs, calls: Calls, expected: Runs) -> tuple[list[str], list[str]]:
-    """Return the problems and the notices about attempts that didn't go an earlier attempt's way."""
+    """Return the problems and the notices about attempts that left an earlier attempt's branch."""
     problems, notices = [], []
     for name, record in runs.items():
         who = f"{_OF_THE_RUN}{name}".strip()

@@ -72,7 +72,7 @@ class Unanswered(Struct):
     error: BaseException | None = None
     """What the call raised."""
     replaced: bool = False
-    """Whether a fallback has started. A replay would then make the task take both ways."""
+    """Whether a fallback has started. A replay would then make the task take both branches."""
 
 
 class Calls:

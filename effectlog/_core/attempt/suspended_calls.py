@@ -1,4 +1,4 @@
-"""The calls of an attempt that are at rest: they wait for a person, a look-up, a destination or other runs.
+"""The suspended calls of an attempt, which wait for a person, a look-up, a destination or other runs.
 
 Calls write here on their callers' threads. Each writes only its own key's entries, and in the other fields
 the last write wins. There is no lock, so readers iterate over copies.

@@ -1,4 +1,4 @@
-"""Checks a task's ``ignore=``, and the objects that a call lends for those parameters."""
+"""Checks a task's ``ignore=``, and the objects that a call passes for those parameters."""
 
 from __future__ import annotations
 

@@ -130,7 +130,7 @@ def _question(call: CallState, missed: str | None) -> Question | None:
 
 
 def _with_missed(question: Question, asked: MarkRow | None, what: str, missed: str | None) -> Question:
-    """Explain that the step takes another way. An approval that didn't know of these steps becomes void."""
+    """Explain that the step is on another branch. An approval that didn't know of these steps is void."""
     known = None if asked is None else question_of(asked).missed
     if (missed := missed or known) is None:
         return question

@@ -36,9 +36,9 @@ IfPurged = Mapping[str, Callable[[], Awaitable[RunEnd | None]]]
 _LOOK = 0.1
 """Seconds between polls of the store while the body waits in the worker."""
 _FIRST_LOOK, _LAST_LOOK = 0.01, 0.4
-"""The same for a call at rest. A run may have thousands of those, so each polls less and less often."""
+"""The same for a suspended call. A run may have thousands of those, so each polls less and less often."""
 LONGEST_SUSPENSION = 60.0
-"""Seconds after which a call at rest parks its run despite other work, since others may need its slot."""
+"""Seconds after which a suspended call parks its run despite other work, as others may need its slot."""
 _RING_AGAIN = 5.0
 """Seconds until a run in a cycle looks again, in case its process dies before it breaks the cycle."""
 
@@ -96,7 +96,7 @@ class RunWait:
                 park(attempt, attempt.marks.for_runs([Awaited(left, (), look_in)]), parking)
         return self._ends()
 
-    # --- at rest -------------------------------------------------------------------------------
+    # --- suspended -----------------------------------------------------------------------------
 
     async def ends(self) -> list[RunEnd]:
         """Wait like a call that needs a person does: end the attempt once its other work stops progressing.

@@ -1,6 +1,6 @@
-"""Executes an attempt of another run in the slot of the attempt that waits for it.
+"""Executes an *inline child run*: an attempt of another run, in the slot of the attempt that waits for it.
 
-The guest belongs to the caller's owner and runs on that owner's event loop, so heartbeats, draining and
+The child belongs to the caller's owner and runs on that owner's event loop, so heartbeats, draining and
 closing treat it like any other attempt. It counts as an active call, so the caller's attempt ends after it.
 """
 
@@ -30,7 +30,7 @@ _hosting: set[asyncio.Task[None]] = set()
 
 
 class Taken(NamedTuple):
-    """The outcomes of the commands before the claim, and the guest's call if the claim got the run."""
+    """The outcomes of the commands before the claim, and the child's call if the claim got the run."""
 
     outcomes: list[c.Outcome]
     child: InFlight | None
@@ -99,7 +99,7 @@ class Take(Operation[Taken]):
 
 
 async def _wait_for_child(caller: Attempt, child: Attempt, running: asyncio.Task[Any]) -> None:
-    """Wait for the guest. Once the caller ends, give it one lease period, and its requests their time."""
+    """Wait for the child. Once the caller ends, give it one lease period, and its requests their time."""
 
     async def run_while(condition: Callable[[], bool]) -> None:
         while not running.done() and condition():
