@@ -12,10 +12,11 @@ import click
 import pytest
 import shop_app
 from click.testing import CliRunner
+from support.manual import read_page
 from support.platforms import not_on_windows
 
 from effectlog import RunHeld
-from effectlog.cli.main import COMMANDS, command_line, variable
+from effectlog.cli.main import COMMANDS, command_line
 
 
 def found(name: str) -> click.Command:
@@ -30,15 +31,62 @@ def options(name: str) -> list[click.Option]:
     return [one for one in found(name).params if isinstance(one, click.Option) and one.name not in for_run]
 
 
+NAMED = {
+    "--store": "EFFECTLOG_STORE",
+    "--codec": "EFFECTLOG_CODEC",
+    "--log-level": "EFFECTLOG_LOG_LEVEL",
+    "--log-format": "EFFECTLOG_LOG_FORMAT",
+}
+"""The options whose variable has a name of its own."""
+RULE = (
+    "Unless its help names another env var, a command's option also reads EFFECTLOG_COMMAND_OPTION, "
+    "such as EFFECTLOG_PURGE_OLDER_THAN (except --help, and --key and --task where they replace RUN)."
+)
+
+
 @pytest.mark.parametrize("name", COMMANDS)
-def test_every_option_has_a_variable_that_the_help_names(name: str) -> None:
+def test_a_commands_help_lists_only_the_variables_with_a_name_of_their_own(name: str) -> None:
+    shown = re.sub(r"\s+", "", CliRunner().invoke(command_line, [name, "--help"]).output)
+    expected = [NAMED[option.opts[0]] for option in options(name) if option.opts[0] in NAMED]
+    assert re.findall(r"\[envvar:(\w+)", shown) == expected
+
+
+def test_the_help_and_the_manual_give_the_rule_for_variables() -> None:
+    for text in (CliRunner().invoke(command_line, ["--help"]).output, read_page("reference/commands.md")):
+        assert re.sub(r"\s", "", RULE) in re.sub(r"[\s`]", "", text)
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_every_option_reads_the_variable_that_the_rule_gives_it(name: str, monkeypatch) -> None:
     command = found(name)
-    shown = CliRunner().invoke(command_line, [name, "--help"]).output
-    listed = re.sub(r"\s+", "", shown)
-    for option in options(name):
-        by_rule = variable(command.name or "", option)
-        assert option.envvar in {by_rule, by_rule.replace("_WORKER_LOG_", "_LOG_")}
-        assert f"[envvar:{option.envvar}" in listed, option.opts
+    context = click.Context(command)
+    every = [one for one in command.params if isinstance(one, click.Option)]
+    replace_run = any("in place of RUN" in (option.help or "") for option in every)
+    without = ("--key", "--task") if replace_run else ()
+    for option in every:
+        for flag in (*option.opts, *option.secondary_opts):
+            by_rule = f"EFFECTLOG_{name}_{flag[2:]}".replace("-", "_").upper()
+            with monkeypatch.context() as patch:
+                patch.setenv(NAMED.get(flag, by_rule), "given")
+                assert option.resolve_envvar_value(context) == (None if flag in without else "given"), flag
+
+
+async def test_a_flag_and_a_value_reach_a_real_command_by_unlisted_variables(terminal) -> None:
+    async with terminal.log() as log, log.worker():
+        held = await log.enqueue(shop_app.sell, "A-1")
+        with pytest.raises(RunHeld):
+            await held.result(timeout=20)
+    given = {"EFFECTLOG_RESOLVE_NOT_APPLIED": "1", "EFFECTLOG_RESOLVE_BY": "anna"}
+    assert terminal("resolve", held.id, "charge:A-1", "--json", env=given).json["applied"] is False
+    assert "anna" in terminal.inside("show", held.id).out
+
+
+def test_a_usage_error_names_the_unlisted_variable(terminal, monkeypatch) -> None:
+    plain = click.Option(["--limit"], envvar="EFFECTLOG_RUNS_LIMIT", show_envvar=True)
+    hint = plain.get_error_hint(click.Context(command_line))  # It has the variable since click 8.2.
+    monkeypatch.setenv("EFFECTLOG_RUNS_LIMIT", "many")
+    assert "EFFECTLOG_RUNS_LIMIT" not in terminal.inside("runs", "--help").out
+    assert f"Invalid value for {hint}: 'many'" in terminal.inside("runs").err
 
 
 @pytest.mark.parametrize("name", COMMANDS)
