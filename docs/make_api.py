@@ -112,6 +112,8 @@ INTERNAL = """
     request_queue_size run_service spec with_call_options
 """
 DECORATORS = "durable_task effect signal"
+# Functions with so many options that their docstring groups them, and comes before their signature.
+SIGNATURE_LAST = "effectlog.durable_task effectlog.effect"
 
 Member = griffe.Object | griffe.Alias
 
@@ -290,6 +292,10 @@ class Reference:
         """Yield the entry of a function, a fixture or a class."""
         self.current = member.name
         yield f"## {(title := heading(path, member))}"
+        if path in SIGNATURE_LAST.split():
+            yield from self.description(member)
+            yield from ("**Signature**", code(tidied(function_signature(path, member))))
+            return
         if member.is_class:
             yield code(tidied(class_signature(path, member)))
         elif not title.startswith("fixture"):
@@ -331,7 +337,7 @@ class Reference:
         return "\n".join(items)
 
     def description(self, member: Member) -> Iterator[str]:
-        """Yield a docstring's sections."""
+        """Yield a docstring's sections. Griffe calls one with a heading of our own an admonition."""
         for section in member.docstring.parse("google", warnings=False) if member.docstring else ():
             match section.kind.value:
                 case "text":
@@ -339,6 +345,10 @@ class Reference:
                 case "parameters" | "attributes":
                     yield f"**{section.kind.value.capitalize()}**"
                     yield "\n".join(self.item(f"`{one.name}`", one.description) for one in section.value)
+                case "admonition" if "options" in section.title.lower():
+                    yield f"**{section.title}**"
+                    options = (one.partition(": ") for one in re.split(r"\n(?=\S)", section.value.contents))
+                    yield "\n".join(self.item(f"`{name}`", text) for name, _, text in options)
                 case "raises":
                     yield "**Raises**"
                     yield "\n".join(

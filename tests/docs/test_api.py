@@ -7,6 +7,7 @@ import pydoc
 import re
 import runpy
 import textwrap
+import typing
 from importlib import import_module
 from pathlib import Path
 
@@ -118,6 +119,38 @@ from effectlog.destinations import STRIPE
     program = "".join(examples).replace("...", "print('sent'); return operation_id()")
     done = run_snippet(f"{imports}{program}with EffectLog('shop.db'): pay('A', 1); pay('A', 1)", tmp_path)
     assert (done.stdout, done.stderr) == ("sent\nsent\n", "")
+
+
+EVERYDAY = {
+    "durable_task": ["key", "retry", "name", "ignore", "on_divergence"],
+    "effect": ["key", "destination", "in_doubt", "not_applied", "final"],
+}
+"""The options that the manual and the examples use most."""
+
+
+def option_groups(name: str) -> dict[str, list[str]]:
+    """The options under each heading of a decorator's docstring."""
+    text = inspect.getdoc(getattr(effectlog, name))
+    groups = re.findall(r"(?m)^(.*[Oo]ptions.*):\n((?:    .*\n)+)", text)
+    return {title: re.findall(r"(?m)^    (\w+): ", items) for title, items in groups}
+
+
+@pytest.mark.parametrize("name", EVERYDAY)
+def test_a_decorators_help_documents_each_option_once_and_the_everyday_ones_first(name: str) -> None:
+    decorator, groups = getattr(effectlog, name), option_groups(name)
+    with_options = [decorator, *typing.get_overloads(decorator)][-1]
+    documented = [option for options in groups.values() for option in options]
+    assert sorted(documented) == sorted(inspect.signature(with_options).parameters)
+    assert next(iter(groups.items())) == ("Everyday options", EVERYDAY[name])
+
+
+@pytest.mark.parametrize("name", EVERYDAY)
+def test_a_decorators_page_has_the_groups_of_its_help_before_its_signature(name: str) -> None:
+    before, _ = entries()[f"effectlog.{name}"].split(f"```py\n@effectlog.{name}")
+    lists = re.findall(r"(?m)^\*\*(.*[Oo]ptions.*)\*\*\n\n((?:.+\n)+)", before)
+    shown = [(title, re.findall(r"(?m)^- `(\w+)`: ", items)) for title, items in lists]
+    assert shown
+    assert shown == list(option_groups(name).items())
 
 
 def test_the_names_that_help_lists_exist() -> None:
