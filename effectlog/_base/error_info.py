@@ -244,7 +244,7 @@ def declared_failure(
 ) -> EffectFailed:
     """Build the exception for a permanent failure: both an ``EffectFailed`` and the declared type.
 
-    ``original`` has the attributes that were kept, and the outer class of an error that ``caused_by`` matched.
+    ``original`` has the kept attributes, and the outer class of an error that ``caused_by`` matched.
     """
     fields = {
         "run_id": run_id,

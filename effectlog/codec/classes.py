@@ -53,8 +53,8 @@ _FIXED += (real_class(date), real_class(datetime), time, timedelta)
 class Form:
     """How the instances of a class are stored as other values, which go through the codec in turn.
 
-    Each function may raise ``BadValueError``. ``encode`` and ``fingerprint`` may return ``NotImplemented``, to
-    have the value treated as if its class had no form.
+    Each function may raise ``BadValueError``. ``encode`` and ``fingerprint`` may return ``NotImplemented``,
+    to have the value treated as if its class had no form.
     """
 
     encode: Callable[[Any], Any]
