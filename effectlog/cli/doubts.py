@@ -113,9 +113,8 @@ def ask(cli: Invocation, module: str, effect: str, destination: str | None, befo
 
     outcome, more = cli.write(request_look_ups)
     if cli.as_json:
-        echo(
-            dumps({"effects": outcome.effects, "asked": outcome.scheduled, "skipped": dict(outcome.skipped)})
-        )
+        skipped = dict(outcome.skipped)
+        echo(dumps({"effects": outcome.effects, "asked": outcome.scheduled, "skipped": skipped}))
         return
     names = ", ".join(map(one_line, outcome.effects))
     echo(f"{counted(outcome.scheduled, 'doubt')} of {names} will be looked up by the workers")

@@ -55,9 +55,7 @@ class Notation:
         said: Collection[str],
     ) -> None:
         shown = [set(_values(cell)) for cell in cells]
-        shown += [
-            {notation for notation, value in _values(cell).items() if fits(value)} for cell, fits in known
-        ]
+        shown += [{name for name, value in _values(cell).items() if fits(value)} for cell, fits in known]
         self._notations: set[str] = set()
         for notations in (set(DECIMAL_MARKS), set(DATE_ORDERS)):
             agreed = notations.intersection(*(some for some in shown if some & notations))

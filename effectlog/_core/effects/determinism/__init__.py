@@ -24,7 +24,7 @@ Each example is the body of a task. Its last comments say what happens, with the
 ``test_rule_examples.py`` executes the examples, and checks those comments. They use these names:
 
     send("a", Refused, Lost)  an effect with the key "a", ``in_doubt="resend"``, ``not_applied=Refused`` and
-                              ``final=Declined``. Its first requests raise these errors, and the next succeeds
+                              ``final=Declined``. Its first requests raise these errors, and later ones don't
     Lost                      a TimeoutError, which leaves the effect in doubt
     attempt_to("a", Refused)  ``send``, but it catches ``Refused`` and returns False. ``collect=`` gets the error
     send_async, send_held     ``send`` as an ``async def``, and with ``in_doubt="hold"``

@@ -282,9 +282,8 @@ class CaughtErrors:
         with self._lock:
             known = map(self._failure_of, () if handled is None else with_causes(handled))
             handles = [failure.at for failure in known if failure is not None]
-            step = LaterStep(
-                next(self._numbers), key, attempt.body.is_main_caller, handles, site=users_site()
-            )
+            in_body = attempt.body.is_main_caller
+            step = LaterStep(next(self._numbers), key, in_body, handles, site=users_site())
             self._steps.append(step)
             marks = self._mark_followed(step)
             self._reached.add(what)

@@ -10,7 +10,7 @@ from support.terminal import Terminal
 
 from effectlog import Applied, EffectLog, Retry, Unknown, durable_task, effect
 from effectlog._core.runs.doubts import DoubtFilter
-from effectlog._tools.operator.doubts import ask
+from effectlog._tools.operator.doubts import look_up_again
 
 answer: list[Any] = []
 asked: list[int] = []
@@ -135,8 +135,8 @@ async def test_an_older_release_without_the_look_up_sends_nothing(log: EffectLog
     run = await log.enqueue(by_release)
     async with log.worker():
         await until(run, "held")
-    told = await ask(log.run_service, DoubtFilter(), ("ask.release",))
-    assert (told.asked, (await run.record()).state) == (1, "pending")
+    told = await look_up_again(log.run_service, DoubtFilter(), ("ask.release",))
+    assert (told.scheduled, (await run.record()).state) == (1, "pending")
     release.clear()
     release.append(declare("resend"))
     async with log.worker():
