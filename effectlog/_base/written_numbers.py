@@ -8,6 +8,7 @@ class Written(float):
 
 
 def written(text: str) -> float:
+    """Parse a JSON number into a float that keeps its original digits."""
     if repr(float(text)) == text:
         return float(text)
     number = Written(text)

@@ -59,6 +59,7 @@ def _own_form(cls: type) -> Form | None:
 
 
 def stored_class(name: str, annotation: Any) -> type | None:
+    """Return the class that is stored under ``name``, or None if this process lacks it."""
     if (cls := classes.known(name, annotation)) is not None:
         return cls
     module = "stripe" if name.startswith("stripe.") else name.partition(":")[0]

@@ -27,6 +27,7 @@ _IMMUTABLE_TYPE = 1 << 8
 
 
 def subclass_form(cls: type) -> Form | None:
+    """Return the form of a subclass of a builtin, or None for any other class."""
     base: Any = next((base for base in _CONTENT if issubclass(cls, base)), None)
     if base in (None, cls) or issubclass(cls, Enum) or is_record(cls) or hasattr(cls, "get_secret_value"):
         return None

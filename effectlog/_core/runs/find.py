@@ -272,6 +272,7 @@ def _listed(run: StoredRun | StoredSummary, whole: Whole) -> ListedRun:
 
 
 def _decoders(service: RunService, runs: Iterable[StoredRun], gone: frozenset[str]) -> dict[str, Whole]:
+    """Map each run id to a function that decodes the run's record once and caches it."""
     now = service.engine.store.clock.wall()
     return {
         run.row.id: cache(partial(run_record, run, service.codec, owner_gone=run.row.id in gone, now=now))

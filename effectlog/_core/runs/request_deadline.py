@@ -66,6 +66,7 @@ class RequestDeadline:
             raise await self._request.failure(service, run, task) or self.under_way()
 
     def begin(self) -> None:
+        """Start the time, unless it has already started."""
         self._until = self._until or time.monotonic() + LONGEST_WAIT
 
     def left(self, due_in: float = math.inf) -> float:

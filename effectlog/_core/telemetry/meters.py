@@ -63,6 +63,7 @@ def _by_task(found: dict[str, float] | dict[str, int]) -> Values:
 
 
 def _undecided_doubts(store: OpenStore, fresh: float) -> Values:
+    """Yield the number of effects in doubt that no attempt will resolve automatically."""
     if (found := store.backlog(fresh)) is not None and found.doubts is not None:
         yield found.doubts, {}
 
@@ -85,6 +86,7 @@ def _oldest_question(store: OpenStore, fresh: float) -> Values:
 
 
 def _paused(store: OpenStore, fresh: float) -> Values:
+    """Yield 1 or 0 for each destination and each reason to pause it."""
     for name, found in (store.pauses(fresh) or {}).items():
         for reason in ("manual", "automatic"):
             yield int(found == reason), {"destination": name, "reason": reason}

@@ -549,6 +549,8 @@ def _in_place_of(lost: SpanContext) -> Tracer:
 
 
 class _SameIds:
+    """Replaces the SDK's id generator and returns the lost span's ids."""
+
     def __init__(self, lost: SpanContext, generator: Any) -> None:
         self._lost = lost
         self._generator = generator

@@ -71,6 +71,7 @@ class Health:
         return "" if silent < self._lease else f"the engine's loop has not turned for {silent:.0f} s"
 
     def not_ready(self) -> str:
+        """Return why the worker can't accept new work."""
         if not self._claims():
             return "the worker is not claiming runs: it is starting or draining"
         silent = _silent_for(self._store)

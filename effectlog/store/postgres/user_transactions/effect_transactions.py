@@ -154,6 +154,7 @@ def _is_unknown(error: BaseException) -> bool:
 
 
 def _caused_by_lost_connection(error: BaseException | None) -> bool:
+    """Whether the exception, or any exception in its chain, reports a lost connection."""
     seen = set[int]()
     while isinstance(error, Exception) and id(error) not in seen:
         if is_lost(error) or (
