@@ -39,8 +39,8 @@ NAMED = {
 }
 """The options whose variable has a name of its own."""
 RULE = (
-    "Unless its help names another env var, a command's option also reads EFFECTLOG_COMMAND_OPTION, "
-    "such as EFFECTLOG_PURGE_OLDER_THAN (except --help, and --key and --task where they replace RUN)."
+    "Each option of a command also reads a variable EFFECTLOG_COMMAND_OPTION, such as "
+    "EFFECTLOG_PURGE_OLDER_THAN, unless its help names another or it replaces RUN."
 )
 
 
