@@ -10,7 +10,7 @@ _WHY = {
     "the store checks it again, so an owner that errs is refused and looks once more": (
         "Journal._take_over",
         "Journal.learn",
-        "Call._after_refusal",
+        "Call._after_store_refused",
         "Call._record_start",
         "_settle",
         "_question",
@@ -39,7 +39,7 @@ _WHY = {
     ),
     "it comes one moment sooner or later": ("_SignalWait._decided", "_not_over", "standing"),
     "how long something lasts is not told apart here; the tests of doubts and limits do, in real time": (
-        "_mark_key",
+        "_mark_id",
         "_settle_not_applied",
         "_miss_conditions",
         "count",
