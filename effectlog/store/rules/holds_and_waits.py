@@ -8,7 +8,7 @@
     waiting   RATE: a rate limit        its slot, which the end of a pause brings forward
     waiting   DOUBT: a look-up          its due time, or the effect's resolution
 
-``rest`` decides under the run's lock, so no wake-up is lost, whether it comes before, during or after
+``hold_or_park`` decides under the run's lock, so no wake-up is lost, whether it comes before, during or after
 parking. A new kind of wait needs a case in ``_parked``, its rows in ``needs``, and a due time or a rule that
 calls ``resume``.
 """
@@ -31,7 +31,7 @@ TOGETHER = 0.25
 """Rate waits are rounded down to multiples of this many seconds, so that one claim resumes several runs."""
 
 
-def rest(
+def hold_or_park(
     working_set: WorkingSet,
     run: RunRow,
     command: c.EndAttempt,

@@ -16,7 +16,7 @@ from effectlog._core.attempt.stop import Unable
 from effectlog._core.attempt.writes import stopped_by
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.doubt_policy import named
-from effectlog._core.effects.settle_doubt import rest
+from effectlog._core.effects.settle_doubt import suspend
 from effectlog._core.effects.sync_or_async import ShieldedCommit
 from effectlog._core.effects.waits import store_now
 from effectlog._core.features.approvals.declared import Asked
@@ -56,7 +56,7 @@ async def ask_first(call: CallState, missed: str | None = None) -> None:
     while isinstance(outcome := await _ask(call, call.question), c.MarkStored):
         attempt.suspended.questions.add(key)
         attempt.marks.learn(outcome.mark)
-        await rest(call, "waits for an approval", partial(_is_over, call, outcome.mark))
+        await suspend(call, "waits for an approval", partial(_is_over, call, outcome.mark))
     attempt.suspended.close(key)  # The question is answered, and nothing has been sent yet.
     if isinstance(outcome, c.Refused):
         _raise_refused(call, call.question, outcome)

@@ -19,9 +19,9 @@ PLANTED = {
     "concurrent_work.others_progressing: turn comparison 1": "a question beside an effect",
     "settle_doubt._is_answered_in_place: skip if 2": "a question beside an effect",
     "settle_doubt._settle_not_applied: skip if 1": "look-up",
-    "settle_doubt.rest: drop call 3": "a question beside an effect",
-    "settle_doubt.rest: skip if 1": "a question beside an effect",
-    "settle_doubt.rest: skip if 2": "a question beside an effect",
+    "settle_doubt.suspend: drop call 3": "a question beside an effect",
+    "settle_doubt.suspend: skip if 1": "a question beside an effect",
+    "settle_doubt.suspend: skip if 2": "a question beside an effect",
     "effects._complete: skip if 1": "hold",
     "effects._complete: skip if 2": "hold",
     "effects._record: drop operand 1": "hold",
@@ -67,7 +67,7 @@ PLANTED = {
 _ON_FAILURE, _BY_OPERATORS = "undo on failure", "undo by operators"
 
 AGAINST_UNDO = {
-    "holds_and_waits.rest: drop operand 1": ("a limit", "needs a person, though its run would go on"),
+    "holds_and_waits.hold_or_park: drop operand 1": ("a limit", "needs a person, though its run would go on"),
     "replay._check_same: skip if 3": ("undo, other arguments", "other arguments than its undo would get"),
     "outcome.dead_letter_run: skip if 1": (_ON_FAILURE, "has failed, and its undo has not begun"),
     "undo_progress._is_late: drop operand 2": (_ON_FAILURE, "recorded after the undo is not shown"),
