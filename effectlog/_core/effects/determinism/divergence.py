@@ -46,7 +46,7 @@ from effectlog._core.effects.determinism.earlier_steps import (
     branch_mark,
     run_step,
 )
-from effectlog._core.effects.determinism.fail_over import check_request, latest_refusal
+from effectlog._core.effects.determinism.fail_over import latest_refusal, stop_if_overruled
 from effectlog._core.effects.determinism.lost_answers import earlier_error
 from effectlog._core.effects.determinism.tries import conflict
 from effectlog._core.effects.sync_or_async import Operation, Sleep
@@ -71,7 +71,7 @@ async def check_effect(call: CallState) -> None:
 
     If a person rejects a resend, the task gets the effect's earlier error, and so takes its earlier branch.
     """
-    check_request(call)
+    stop_if_overruled(call)
     attempt, key, spec, effect = call.attempt, call.call.key, call.spec, call.effect
     tried = None if effect is None else (effect.attempt, effect.started_at)
     harmless = spec.after_doubt or spec.is_model_request

@@ -117,7 +117,7 @@ class EarlierSteps:
         """When each of the task's runs was started, by its step's key."""
         self.runs_in_doubt: set[str] = set()
         """The keys of the steps whose runs have an effect in doubt."""
-        self._unanswered: dict[str, EarlierStep] = {}
+        self._not_acted_on: dict[str, EarlierStep] = {}
         """The steps whose outcome no earlier attempt has acted on."""
         self._last = (attempt.fence.attempt - 1, math.inf) if attempt.task.ignore else None
         """With ``ignore=``, the place of a step that may have been applied during any earlier call."""
@@ -145,7 +145,7 @@ class EarlierSteps:
                 place = self._last
             yield (step := EarlierStep(place, effect.key, effect.name, f"effect {effect.key!r}", minor))
             if effect.unsettled and effect.key not in self._followed:
-                self._unanswered[effect.key] = step
+                self._not_acted_on[effect.key] = step
 
     def _runs(self, children: list[tuple[StoredSummary, bool]]) -> Iterator[EarlierStep]:
         attempt, tasks = self._attempt, cache(registered)
@@ -171,10 +171,10 @@ class EarlierSteps:
             if run.unsettled:
                 self.runs_in_doubt.add(step.key)
             if (MarkKind.RESULT, run.row.id) not in attempt.marks.rows:
-                self._unanswered[step.key] = step
+                self._not_acted_on[step.key] = step
         for step in steps.values():
             if step.name in tasks() and tasks()[step.name].after_doubt:
-                self._unanswered.pop(step.key, None)
+                self._not_acted_on.pop(step.key, None)
             else:
                 yield step
 
@@ -210,7 +210,7 @@ class EarlierSteps:
 
     def note_doubt(self, key: str) -> None:
         """Note an error that leaves the step in doubt, so that it may not count as reached (rule 3)."""
-        if (step := self._unanswered.get(key)) is not None:
+        if (step := self._not_acted_on.get(key)) is not None:
             with self._lock:
                 self._ahead = _in_order([*self._ahead.values(), step])
 

@@ -129,7 +129,7 @@ def load_refusals(attempt: Attempt) -> None:
         attempt.errors.refusals = CaughtErrors(attempt, recorded, overruled=refused - recorded.keys())
 
 
-def check_request(call: CallState) -> None:
+def stop_if_overruled(call: CallState) -> None:
     """Stop the request of an effect with overruled refusals, because its fallback may have paid already."""
     attempt, key = call.attempt, call.call.key
     if attempt.errors.refusals is None or key not in attempt.errors.refusals.overruled:
@@ -169,7 +169,7 @@ def note_step(attempt: Attempt, what: str) -> list[c.Mark]:
     return refusals.note_step(what, None) if refusals is not None and in_task_body() else []
 
 
-def _is_reached(call: CallState) -> bool:
+def _is_reached_and_open(call: CallState) -> bool:
     """Whether the attempt has reached an effect that a later attempt could send."""
     effect, earlier = call.effect, call.attempt.journal.earlier_steps
     return not (effect is None or effect.settled_for_good or (earlier and earlier.is_ahead(effect.key)))
@@ -262,7 +262,7 @@ class CaughtErrors:
             in_body = self._attempt.body.is_main_caller
             failure = Failure(next(self._numbers), key, in_body, mark is not None, site=users_site())
             self._first.setdefault(key, failure)
-            if mark is None and _is_reached(call):
+            if mark is None and _is_reached_and_open(call):
                 self._unfollowed[failure.at] = key
                 if (task := running_task()) is not None:
                     self._of_task.setdefault(task, []).append(failure.at)

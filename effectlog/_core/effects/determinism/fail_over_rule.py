@@ -101,7 +101,7 @@ class Decision(NamedTuple):
     """The effects whose refusals are no longer replayed (rules 2 to 4)."""
     collected: list[str]
     """The failed items of a batch, whose resend is no non-determinism (rule 5)."""
-    uses_try: bool
+    uses_attempt: bool
     """Whether the attempt counts against ``max_attempts`` (rule 6)."""
 
 
@@ -134,7 +134,7 @@ def decide(
     replaced |= {refusal.key for refusal in refusals if refusal.superseded or any(_since(refusal, doubts))}
     collected = [key for key in _items(ending, steps, strict) if key and key not in replaced]
     # Rule 6. A newly recorded refusal does count, or two effects could fail by turns for ever.
-    return Decision(resend, collected, uses_try=left_new or not any(last.replayed for last in ending))
+    return Decision(resend, collected, uses_attempt=left_new or not any(last.replayed for last in ending))
 
 
 def _items(ending: Sequence[Failure], steps: Sequence[LaterStep], strict: bool) -> Iterator[str]:

@@ -85,7 +85,7 @@ def test_which_effects_are_sent_again(name: str) -> None:
     decision = decide([*refusals.values()], steps, ending, strict=False)
     assert " ".join(decision.resend) == expected
     assert " ".join(decision.collected) == COLLECTED.get(name, "")
-    assert decision.uses_try == (name not in WITHOUT_A_TRY)
+    assert decision.uses_attempt == (name not in WITHOUT_A_TRY)
 
 
 @pytest.mark.parametrize(
