@@ -1,8 +1,8 @@
 """Keeps a retry on the branch that earlier attempts took, so that two branches of a task don't both pay.
 
-A retry executes the task from the top. If an effect has completed or has raised a ``final=`` error, the task
-gets that outcome again, and nothing is sent. An effect in doubt follows its policy, and any other is sent.
-That isn't enough, because a task also branches on errors, and on state that no record has.
+A retry executes the task from the top. If an effect has completed, or has failed for good by the table in
+``error_policy.py``, the task gets that outcome again. An effect in doubt follows its policy, and any other is
+sent. That isn't enough, because a task also branches on errors, and on state that no record has.
 
 Read the modules in this order. Each opens with its rules:
 
@@ -26,7 +26,7 @@ Each example is the body of a task. Its last comments say what happens, with the
     send("a", Refused, Lost)  an effect with the key "a", ``in_doubt="resend"``, ``not_applied=Refused`` and
                               ``final=Declined``. Its first requests raise these errors, and later ones don't
     Lost                      a TimeoutError, which leaves the effect in doubt
-    attempt_to("a", Refused)  ``send``, but it catches ``Refused`` and returns False. ``collect=`` gets the error
+    attempt_to("a", Refused)  ``send``, but it catches ``Refused``, adds it to ``collect=`` and returns False
     send_async, send_held     ``send`` as an ``async def``, and with ``in_doubt="hold"``
     alert()                   an alert
     first                     true in the first attempt only

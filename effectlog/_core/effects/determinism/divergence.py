@@ -1,7 +1,9 @@
 """Acts on non-determinism, just before the request that ``divergence_rule.py`` finds to skip an earlier step.
 
-1. By default, effectlog warns and sends. With ``on_divergence="hold"``, it holds the run until a person
-decides. Without that option, a task with ``ignore=`` fails its call. A first attempt is never checked::
+The check covers effects except alerts, the start or restart of a child run, and a child's return.
+
+1. By default, effectlog warns ``another-way`` and sends. With ``on_divergence="hold"``, it holds the run
+until a person decides. Without that option, a task with ``ignore=`` fails its call::
 
     send("a" if first else "b")
     crash()

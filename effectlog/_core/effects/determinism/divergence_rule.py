@@ -1,7 +1,7 @@
 """Decides whether a request is non-determinism, because it skips a step of an earlier attempt. Pure.
 
 1. Before a new step, an attempt must have reached every step that an earlier one may have applied. Otherwise
-the new step may replace that one, or come too late for it. Only the first such request is reported::
+the new step may replace that one, or come too late for it. After one report, further new steps may skip it::
 
     if first:
         send("refund")

@@ -1,7 +1,7 @@
-"""Finds the steps of a run's earlier attempts, and tracks which of them this attempt has yet to reach.
+"""Finds the earlier attempts' steps in the journal and the run's children, and tracks which are reached.
 
-1. An effect counts if it may have been applied, so if it has completed or is in doubt. A failed effect
-doesn't count, and neither does an alert::
+1. An effect counts if it may have been applied, so if it has completed or is in doubt. One that has
+provably failed doesn't count, and neither does an alert::
 
     if first:
         attempt_to("a", Refused)
@@ -18,8 +18,8 @@ doesn't count, and neither does an alert::
     send("b")
     # Attempt 1 sends a. Attempt 2 warns, sends b.
 
-3. An attempt reaches a step by calling it, even if the call is replayed. But if an earlier attempt has ended
-at an effect in doubt, and the resend leaves it in doubt, to go on without it is another branch::
+3. An attempt reaches a step by calling it, even if the call is replayed. But if a resend leaves an effect in
+doubt, and no earlier attempt took a step after its error, to go on without it is another branch::
 
     try:
         send("a", Lost, Lost)
@@ -27,8 +27,6 @@ at an effect in doubt, and the resend leaves it in doubt, to go on without it is
         crash()
     send("b")
     # Attempt 1 sends a. Attempt 2 sends a, warns, sends b.
-
-The steps are read from the journal and from the run's children, so a first attempt need not record them.
 """
 
 from __future__ import annotations

@@ -17,14 +17,15 @@ Later attempts get the error in place of a request, so they take the same branch
     crash()
     # Attempt 1 sends a, sends alert. Attempt 2 sends a.
 
-3. A repeat of the same effect is none either. If a step follows several refusals, all are replayed::
+3. Nor is a repeat of the same effect. If a step follows several refusals, all are replayed::
 
     if not any(attempt_to("a", Refused, Refused) for _ in range(2)):
         send("b")
     crash()
     # Attempt 1 sends a, sends a, sends b. Attempt 2 sends nothing.
 
-If an attempt ends with an error, ``fail_over_rule.py`` decides which refusals are still replayed.
+If an attempt ends with an error, ``fail_over_rule.py`` decides which of its refusals are still replayed. A
+child run's error is recorded ahead of the task's next step too, by ``attempt/writes.py``, and always stays.
 
 Release 0.2 ignores these records, so its workers send such an effect again. If one of them, or a person, may
 have had the effect applied, its refusals are *overruled*: a replay would make the fallback pay as well.

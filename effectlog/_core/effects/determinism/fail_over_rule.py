@@ -4,7 +4,7 @@ If the task went on to a fallback, a resend pays twice. If it only went on to ot
 effect. The journal can't tell which it was, so the error that ends the attempt decides.
 
 1. The refusal is replayed if a later step may have been applied, and the task ends with a later effect's
-error. An error that is raised in an effect's handler, or ``from`` its error, counts as that effect's::
+error. The task's own error counts as an effect's if it is raised in its handler, or ``from`` its error::
 
     if not attempt_to("a", Refused):
         send("b")
@@ -27,16 +27,17 @@ resend is non-determinism, which ``divergence.py`` reports. The same holds for r
         raise
     # Attempt 1 sends a, sends b. Attempt 2 warns, sends a.
 
-4. All refused effects are sent again if the task raises an error of its own, or one that it has kept past
-another step. That is how a loop reports its failures. With ``ignore=``, this needs ``on_divergence="hold"``::
+4. All refused effects are sent again if the task raises an error of its own, or one that it has saved until
+after another step. That suits a loop, but after a fallback a mere bug can pay twice. A task that has
+``ignore=`` without ``on_divergence="hold"`` replays them instead::
 
     sent = [attempt_to("a", Refused), attempt_to("b"), attempt_to("c", Refused)]
     if not all(sent):
         raise LookupError("some are unsent")
     # Attempt 1 sends a, sends b, sends c. Attempt 2 warns, sends a, sends c.
 
-5. A resend is no non-determinism if the task has raised the error in an ExceptionGroup, and only other items
-of the same loop have followed it. Calls count as one loop's if they come from the same line::
+5. A resend is no non-determinism if the task has raised the error in an ExceptionGroup, and only items of
+the same loop have followed it. The guess is by the line of each call, and those of its callers::
 
     errors = []
     for item in [("a", Refused), ("b",)]:
@@ -45,8 +46,8 @@ of the same loop have followed it. Calls count as one loop's if they come from t
         raise ExceptionGroup("unsent", errors)
     # With on_divergence="hold": Attempt 1 sends a, sends b. Attempt 2 sends a.
 
-6. An attempt that ends with a replayed refusal doesn't count against ``max_attempts``, because the
-destination may be back::
+6. An attempt that ends with a replayed refusal, and leaves no new one to replay, doesn't count against
+``max_attempts``, because the destination may be back::
 
     if first and not attempt_to("a", Refused):
         send("b", Lost)

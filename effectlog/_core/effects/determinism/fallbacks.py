@@ -1,7 +1,7 @@
 """Notices an effect that starts in the ``except`` block for another effect, which may have been applied.
 
-1. If the other effect is in doubt, and has ``"hold"`` or a look-up, the fallback warns and is sent. An alert
-doesn't warn. Nor does a ``finally`` block, which only the source file tells from an ``except`` block::
+1. If the other effect is in doubt, and has ``"hold"`` or a look-up, the fallback warns ``fallback-in-doubt``.
+This module ignores alerts, and ``finally`` blocks, which only the source file tells from ``except`` blocks::
 
     try:
         send_held("a", Lost)

@@ -10,7 +10,7 @@ in doubt, and the task gets the earlier error again, or TimeoutError after a cra
     # Attempt 1 sends a. Attempt 2 sends a. Attempt 3 sends a.
 
 2. A failure to connect leaves a doubt too, unless ``not_applied=`` has it. But no answer was lost, so the
-task gets the resend's own error::
+task gets the resend's own error. Here it then warns, by rule 3 of ``earlier_steps.py``::
 
     try:
         send("a", ConnectionRefusedError, Refused)

@@ -1,9 +1,9 @@
 """Decides what an effect does when a later call of a task with ``ignore=`` gives it other arguments.
 
-Each call of such a task is one attempt. In the examples, ``card`` is another value in each call.
+In the examples, the task is called twice, and ``card`` is another value in each call.
 
 1. If the effect has failed, other arguments get a new record and a new operation id. That is a new step, so
-``divergence.py`` checks it. The same arguments keep their record, and get a ``final=`` error again::
+``divergence.py`` checks it. The latest try's arguments keep its record, and so its ``final=`` error::
 
     send("charge", Declined, card=card)
     # With ignore="card": Attempt 1 sends charge. Attempt 2 sends charge (try 2).
@@ -13,13 +13,13 @@ Each call of such a task is one attempt. In the examples, ``card`` is another va
     send("charge", Lost, card=card)
     # With ignore="card": Attempt 1 sends charge. Attempt 2 raises EffectConflict.
 
-3. If it has completed, its result is replayed with a warning. That needs the task to ignore the parameter::
+3. If it has completed, its result is replayed, with the warning ``other-try``::
 
     send("charge", card=card)
     send("receipt", Refused)
     # With ignore="card": Attempt 1 sends charge, sends receipt. Attempt 2 warns, sends receipt.
 
-4. But if a later effect has failed for good, the replay would hide the new value from it. So the call fails::
+4. But the call fails if the task doesn't ignore that parameter, or if a later effect has failed for good::
 
     send("attach", card=card)
     send("charge", Declined)
