@@ -77,6 +77,7 @@ STEADIED = {
     "test_a_handle_or_a_worker_that_is_still_there_keeps_it_open",
     "test_an_effect_call_is_let_go_when_its_lease_ends",
     "test_the_parent_names_the_doubt_that_it_waits_for_and_the_whole_tree_is_cancelled",
+    "test_an_error_of_a_thread_that_outlives_its_worker_names_its_run",
 }
 """Tests whose earlier form fails on a busy machine. Today's form checks the same, and waits as needed."""
 DELETED = {

@@ -19,6 +19,7 @@ from pathlib import Path
 
 import pytest
 from support.fault_processes import whole
+from support.polling import eventually
 
 from effectlog import (
     EffectLog,
@@ -332,5 +333,6 @@ async def test_an_error_of_a_thread_that_outlives_its_worker_names_its_run(
         await worker.release()
     go.set()
     await asyncio.to_thread(threads[0].join)
-    (line,) = (one for one in caplog.records if "a late mistake" in one.getMessage())
+    # The event loop writes the line, perhaps only after the thread has ended.
+    (line,) = await eventually(lambda: [one for one in caplog.records if "late mistake" in one.getMessage()])
     assert (line.name, line.levelname, line.run_id) == ("effectlog", "WARNING", run.id)
