@@ -307,7 +307,7 @@ asyncio.run(main())
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "method", ["claim", "start_guest", "_send"], ids=["inner claim", "inner start", "worker"]
+    "method", ["claim", "start_inline_child", "_send"], ids=["inner claim", "inner start", "worker"]
 )
 def test_an_exit_as_a_run_is_claimed_is_no_crash_and_leaves_no_lease(tmp_path, method):
     (tmp_path / "shop.py").write_text(BETWEEN_STEPS)
