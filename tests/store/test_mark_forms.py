@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import gzip
 import re
 import sqlite3
@@ -9,8 +10,9 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from support.providers import task
 
-from effectlog import MarkKind
+from effectlog import EffectLog, MarkKind, RunFailed, effect
 from effectlog.store import mark_forms
 
 PACKAGE = Path(mark_forms.__file__).parents[1]
@@ -67,6 +69,55 @@ def test_each_stored_note_has_a_form_that_its_release_had(sample: str, tmp_path:
     for note in notes:
         (name,) = forms_of(*note)
         assert FORMS[name].since <= VERSIONS[sample]
+
+
+class Key(str, enum.Enum):  # noqa: UP042 - a StrEnum is formatted as its value, and this is not
+    CHARGE = "charge"
+
+
+class LostAnswer(TimeoutError):
+    pass
+
+
+async def test_an_effect_whose_key_is_an_enum_is_undone(tmp_path: Path) -> None:
+    refunded = []
+
+    @effect(key="refund", in_doubt="hold")
+    def refund(cents: int) -> None:
+        refunded.append(cents)
+
+    @effect(key=lambda cents: Key.CHARGE, in_doubt="hold", undo=refund)
+    def charge(cents: int) -> None:
+        pass
+
+    def book() -> None:
+        charge(5)
+        raise LookupError
+
+    books = task(book, "caller", key="order")
+    async with EffectLog(tmp_path / "store.db") as log:
+        with pytest.raises(RunFailed) as failed:
+            await log.run(books)
+        undo = await (await log.get_run(failed.value.run_id)).undo(by="Ada")
+        async with log.worker([books]):
+            await undo.result(timeout=30)
+    assert refunded == [5]
+
+
+async def test_an_effect_whose_key_is_an_enum_gets_its_lost_answer_again(tmp_path: Path) -> None:
+    errors, seen = [ConnectionRefusedError(), LostAnswer(), ConnectionRefusedError()], []
+
+    @effect(key=lambda: Key.CHARGE, in_doubt="resend", not_applied=ConnectionRefusedError)
+    def charge() -> None:
+        raise errors.pop(0)
+
+    pays = task(lambda: charge(), "caller", key="order")  # noqa: PLW0108 - a task that is no sender
+    async with EffectLog(tmp_path / "store.db") as log:
+        for _ in range(3):
+            with pytest.raises(RunFailed) as failed:
+                await log.run(pays)
+            seen.append(failed.value.type_name.rpartition(".")[2])
+    assert seen == ["ConnectionRefusedError", "LostAnswer", "LostAnswer"]
 
 
 def test_outside_the_list_of_marks_the_kind_doubt_names_only_a_wait() -> None:

@@ -101,11 +101,11 @@ def _mark(state: CallState, form: forms.Form, *fields: int) -> MarkRow | None:
 
 
 def _keep(state: CallState, effect: EffectRow, error: Exception, *, refused: bool, writes: int) -> None:
-    attempt, by = state.attempt, _ONE_WRITE if writes == 1 and not refused else None
-    identity = forms.UNSENT.id(effect.requests, effect.key) if refused else forms.LOST_ANSWER.id(effect.key)
+    attempt, key, by = state.attempt, state.call.key, _ONE_WRITE if writes == 1 and not refused else None
+    identity = forms.UNSENT.id(effect.requests, key) if refused else forms.LOST_ANSWER.id(key)
     if identity not in attempt.marks.rows and not attempt.lost:
         # Past the limit on copies, only safe resends go on. Each would store the same refusal again, all day.
-        unanswered = attempt.journal[effect.key].open_requests
+        unanswered = attempt.journal[key].open_requests
         repeats = refused and attempt.task.is_patient and unanswered > len(state.spec.copies_after) + 1
         value = None if repeats else encoded(state, error)
         mark = attempt.run_id, *identity, value
