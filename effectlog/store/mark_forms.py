@@ -4,8 +4,8 @@ A mark is a journal entry that involves no request. Its kind and its key identif
 are part of the stored format, so add a new one rather than change one. In them, ``{effect}`` is an effect's
 key, and ``{attempt}`` the number of the attempt that wrote the mark.
 
-The kinds ``TIMER``, ``OVER``, ``SIGNAL`` and ``FACT`` have the user's own key, and ``RESULT`` has a run's id.
-``MarkKind`` gives their meanings. All five exist since 0.1.
+Any other mark of the kinds ``TIMER``, ``OVER``, ``SIGNAL`` and ``FACT`` has the user's own key, and one of
+``RESULT`` has a run's id. ``MarkKind`` gives their meanings. All five kinds exist since 0.1.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ two releases can share a store. ``RunRecord.marks`` omits notes.
 
 
 class Form:
-    """The marks of one kind whose keys fit one template. Only the last field may contain any text."""
+    """The marks of one kind whose keys fit one template. A field ends at the first text after it."""
 
     def __init__(self, template: str, *, since: str, kind: MarkKind = NOTE) -> None:
         self.template, self.since, self.kind = template, since, kind
@@ -105,9 +105,15 @@ UNDO_BEGUN = Form("effectlog:undo", since="0.1", kind=MarkKind.FACT)
 UNDO_ARGUMENTS = Form("undo:{effect}", since="0.1")
 """The arguments for the effect's undo. ``by`` has the undo's name, and ``evidence`` the effect's position."""
 
-# --- Django's mail ------------------------------------------------------------------------------------------
+# --- Django's mail, and agents ------------------------------------------------------------------------------
 
 MAIL_BODY = Form("mail_body/{mail}/{fingerprint}", since="0.2")
 """The fingerprint of a mail's body, for the time before the mail's effect has a *started* record."""
 MAIL_STATUS = Form("mail_status/{operation}/{requests}", since="0.2")
 """A sent mail's ``anymail_status``."""
+AGENT_TOOLS = Form("{agent}/tools", since="0.1", kind=MarkKind.FACT)
+"""This run of an agent has called a tool."""
+AGENT_CALLER = Form("{agent}/caller", since="0.2", kind=MarkKind.FACT)
+"""The tool call that was the first to give the agent this input."""
+TOOL_REFUSED = Form("{call}/refused", since="0.1", kind=MarkKind.FACT)
+"""The text that the model gets for the failure of a tool's own run."""

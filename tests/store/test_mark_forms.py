@@ -38,6 +38,9 @@ RELEASED = {
     "UNDO_ARGUMENTS": ("doubt", "undo:pay:A/1", ("pay:A/1",)),
     "MAIL_BODY": ("doubt", "mail_body/mail:9f:1/seal/3c", ("mail:9f:1", "seal/3c")),
     "MAIL_STATUS": ("doubt", "mail_status/5e1b/1", ("5e1b", "1")),
+    "AGENT_TOOLS": ("fact", "shop/9f/tools", ("shop/9f",)),
+    "AGENT_CALLER": ("fact", "shop/9f/caller", ("shop/9f",)),
+    "TOOL_REFUSED": ("fact", "shop/9f/1/pay/refused", ("shop/9f/1/pay",)),
 }
 """Each form's kind, a key as the releases write it, and its fields. If a test fails, put the form back."""
 VERSIONS = {"9405030": "0.1", "9de017a": "0.3", "24a55f9": "0.4", "44b12b4": "0.6"}
