@@ -12,7 +12,6 @@ import inspect
 import itertools
 import threading
 import weakref
-from collections import deque
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -21,7 +20,6 @@ from effectlog._base.contract import Destination
 from effectlog._base.internals.callers import users_code
 from effectlog._base.internals.references import would_outlive
 from effectlog._base.validation import texts
-from effectlog._core.context import in_task_body
 from effectlog._core.decorators.functions import plain, qualified_name
 from effectlog._core.decorators.spec import EffectCall, EffectSpec, TaskSpec
 from effectlog._core.keys import Binder, is_same_function
@@ -86,8 +84,6 @@ class _Tasks:
 _tasks = _Tasks()
 _effects: weakref.WeakValueDictionary[int, DeclaredEffect] = weakref.WeakValueDictionary()
 """The effects, in declaration order."""
-_declared_in_tasks: deque[tuple[str, bool]] = deque(maxlen=1000)  # A task may generate names without end.
-"""The name and ``after_doubt`` of effects that tasks have declared. They outlive garbage collection."""
 _numbers = itertools.count()
 _one_at_a_time = threading.Lock()
 
@@ -154,8 +150,6 @@ def declare(effect: DeclaredEffect) -> None:
     with _one_at_a_time:
         _check_rate(effect)
         _effects[next(_numbers)] = effect
-        if in_task_body() and (effect.spec.name, effect.spec.after_doubt) not in _declared_in_tasks:
-            _declared_in_tasks.append((effect.spec.name, effect.spec.after_doubt))
 
 
 def _check_rate(effect: DeclaredEffect) -> None:
@@ -230,10 +224,9 @@ def _all_named(name: str) -> list[DeclaredEffect]:
 
 
 def is_alert(name: str) -> bool | None:
-    """Whether every effect with this stored name has ``after_doubt=True``, or None if none was declared."""
-    found = [effect.spec.after_doubt for effect in _all_named(name)]
-    found += [after_doubt for after_doubt in (False, True) if (name, after_doubt) in _declared_in_tasks]
-    return all(found) if found else None
+    """Whether the effect with this stored name has ``after_doubt=True``, or None if it isn't declared."""
+    found = _all_named(name)
+    return all(effect.spec.after_doubt for effect in found) if found else None
 
 
 def declared_effect(name: str) -> EffectSpec | None:

@@ -36,6 +36,7 @@ import math
 import threading
 import time
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Any
@@ -55,6 +56,8 @@ from effectlog.store.rows import EffectRow, StoredSummary
 from effectlog.store.rules.undo import handles_failure
 
 _ALL = 2**31 - 1
+recent_alerts: deque[tuple[str, str]] = deque(maxlen=10_000)
+"""The run and the key of this process's latest alerts. The registry forgets one that its task declares."""
 
 
 def branch_mark(attempt: Attempt, form: forms.Form, key: str, **details: Any) -> c.Mark:
@@ -130,9 +133,10 @@ class EarlierSteps:
 
     def _effects(self) -> Iterator[EarlierStep]:
         alerts = {name: is_alert(name) for name in {effect.name for effect in self._attempt.run.effects}}
+        known = {key for run_id, key in recent_alerts.copy() if run_id == self._attempt.run_id}
         strict = self._attempt.task.is_strict
         for effect in self._attempt.run.effects:
-            if alerts[effect.name] or not may_be_applied(self._attempt, effect):
+            if alerts[effect.name] or effect.key in known or not may_be_applied(self._attempt, effect):
                 continue
             # A Django mail can't be declared as an alert, and a deploy may have removed an effect.
             # But ignored arguments may change a mail's key.
