@@ -102,7 +102,7 @@ async def test_an_effect_whose_key_is_an_enum_is_undone(tmp_path: Path) -> None:
         with pytest.raises(RunFailed) as failed:
             await log.run(books)
         undo = await (await log.get_run(failed.value.run_id)).undo(by="Ada")
-        async with log.worker([books]):
+        async with log.worker(tasks=[books]):
             await undo.result(timeout=30)
     assert refunded == [5]
 

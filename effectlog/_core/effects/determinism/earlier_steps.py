@@ -36,7 +36,6 @@ import math
 import threading
 import time
 from bisect import bisect_right
-from collections import deque
 from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Any
@@ -44,7 +43,7 @@ from typing import Any
 from effectlog._base.model import MAIL, NEEDS_CALL, EffectState, MarkKind, Policy, RunState
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stop import Unable
-from effectlog._core.decorators.registry import is_alert, registered
+from effectlog._core.decorators.registry import alerts_called, is_alert, registered
 from effectlog._core.effects.determinism.divergence_rule import START, EarlierStep, Intent, Place
 from effectlog._core.effects.determinism.tries import may_be_applied
 from effectlog._core.features.once.marks import joined_keys
@@ -56,8 +55,6 @@ from effectlog.store.rows import EffectRow, StoredSummary
 from effectlog.store.rules.undo import handles_failure
 
 _ALL = 2**31 - 1
-recent_alerts: deque[tuple[str, str]] = deque(maxlen=10_000)
-"""The run and the key of this process's latest alerts. The registry forgets one that its task declares."""
 
 
 def branch_mark(attempt: Attempt, form: forms.Form, key: str, **details: Any) -> c.Mark:
@@ -133,10 +130,9 @@ class EarlierSteps:
 
     def _effects(self) -> Iterator[EarlierStep]:
         alerts = {name: is_alert(name) for name in {effect.name for effect in self._attempt.run.effects}}
-        known = {key for run_id, key in recent_alerts.copy() if run_id == self._attempt.run_id}
-        strict = self._attempt.task.is_strict
+        strict, called = self._attempt.task.is_strict, alerts_called(self._attempt.run_id)
         for effect in self._attempt.run.effects:
-            if alerts[effect.name] or effect.key in known or not may_be_applied(self._attempt, effect):
+            if alerts[effect.name] or effect.key in called or not may_be_applied(self._attempt, effect):
                 continue
             # A Django mail can't be declared as an alert, and a deploy may have removed an effect.
             # But ignored arguments may change a mail's key.

@@ -12,7 +12,6 @@ from support.providers import Providers, current, providers, send, task
 
 from effectlog import EffectLog, RunFailed, RunHeld, effect
 from effectlog._core.decorators import registry
-from effectlog._core.effects.determinism.earlier_steps import recent_alerts
 
 __all__ = ["log", "providers", "store"]
 
@@ -95,7 +94,7 @@ async def test_a_process_that_has_not_called_the_inner_alert_holds_the_retry(
     log: EffectLog, providers: Providers, name: str
 ) -> None:
     await fail_and_collect(log, pays := holding(name, True), name)
-    recent_alerts.clear()
+    registry.recent_alerts.clear()
     with pytest.raises(RunHeld):
         await log.run(pays)
     assert providers.applied == ["notify"]
