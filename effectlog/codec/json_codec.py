@@ -649,9 +649,8 @@ def _zone_parts(zone: tzinfo) -> dict[str, Any]:
         return {"zone": zone.key}
     offset = zone.utcoffset(None)
     if offset is None or isinstance(zone, ZoneInfo):
-        raise BadValueError(
-            "its time zone can't be found again; use zoneinfo.ZoneInfo", type_name(type(zone))
-        )
+        problem = "its time zone can't be found again; use zoneinfo.ZoneInfo"
+        raise BadValueError(problem, type_name(type(zone)))
     name = zone.tzname(None)
     if name is None or name == timezone(offset).tzname(None):
         return {"offset": offset // _MICROSECOND}

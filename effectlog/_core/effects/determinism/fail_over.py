@@ -35,7 +35,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import logging
 import threading
 from collections import defaultdict, deque
 from collections.abc import Container, Iterator
@@ -47,6 +46,7 @@ from effectlog._base.error_info import text_of, with_causes
 from effectlog._base.internals.callers import users_site
 from effectlog._base.model import EffectState
 from effectlog._base.stored_phrases import TO_EFFECT
+from effectlog._base.user_warnings import logger
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.body import running_task
 from effectlog._core.attempt.receipt import Receipt
@@ -64,8 +64,6 @@ from effectlog.errors import EffectLogError
 from effectlog.store import commands as c
 from effectlog.store import mark_forms as forms
 from effectlog.store.rows import EffectRow, MarkRow, StoredRun
-
-logger = logging.getLogger("effectlog")
 
 # --- The marks ----------------------------------------------------------------------------------------------
 
@@ -136,9 +134,8 @@ def stop_if_overruled(call: CallState) -> None:
     if attempt.errors.refusals is None or key not in attempt.errors.refusals.overruled:
         return
     if attempt.journal[key].unsettled:
-        call.hold(
-            "an older effectlog sent it after the task had gone on without it, so a resend may pay twice"
-        )
+        why = "an older effectlog sent it after the task had gone on without it, so a resend may pay twice"
+        call.hold(why)
     attempt.release_when_quiet()  # It has just proved not applied, so the next attempt replays the refusal.
     raise attempt.signal()
 
