@@ -1,6 +1,6 @@
 """Acts on non-determinism, just before the request that ``divergence_rule.py`` finds to skip an earlier step.
 
-The check covers effects except alerts, the start or restart of a child run, and a child's return.
+It checks each effect that is no alert, each start or restart of a child run, and a child's return.
 
 1. By default, effectlog warns ``another-way`` and sends. With ``on_divergence="hold"``, it holds the run
 until a person decides. Without that option, a task with ``ignore=`` fails its call::

@@ -11,7 +11,7 @@ the new step may replace that one, or come too late for it. After one report, fu
     # Attempt 1 sends refund. Attempt 2 warns, sends ship, sends receipt.
 
 2. A resend is checked only against the steps after its earlier request, because those may be reactions to its
-error. It counts even if the attempt would reach them later::
+error. They count as skipped even if the attempt would reach them later::
 
     try:
         send("a", Lost)

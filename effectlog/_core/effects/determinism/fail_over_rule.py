@@ -36,8 +36,8 @@ after another step. That suits a loop, but after a fallback a mere bug can pay t
         raise LookupError("some are unsent")
     # Attempt 1 sends a, sends b, sends c. Attempt 2 warns, sends a, sends c.
 
-5. A resend is no non-determinism if the task has raised the error in an ExceptionGroup, and only items of
-the same loop have followed it. The guess is by the line of each call, and those of its callers::
+5. A resend is not reported if the task has raised the error in an ExceptionGroup, and only items of the same
+loop have followed it. Calls count as one loop's if their lines, and their callers' lines, are the same::
 
     errors = []
     for item in [("a", Refused), ("b",)]:
@@ -101,7 +101,7 @@ class Decision(NamedTuple):
     resend: list[str]
     """The effects whose refusals are no longer replayed (rules 2 to 4)."""
     collected: list[str]
-    """The failed items of a batch, whose resend is no non-determinism (rule 5)."""
+    """The failed items of a batch, whose resend is not reported (rule 5)."""
     uses_attempt: bool
     """Whether the attempt counts against ``max_attempts`` (rule 6)."""
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import asyncio
-import linecache
 import logging
 import re
 import textwrap
@@ -80,7 +79,6 @@ class Program:
         path, kind = folder / "example.py", "async def" if "await " in example else "def"
         source = f"{kind} body(card):\n    first = begin()\n{textwrap.indent(example, '    ')}\n"
         path.write_text(source, encoding="utf-8")
-        linecache.checkcache(str(path))
         exec(compile(source, path, "exec"), self.names)
         given = eval(f"dict({options})", {"Retry": Retry})
         self.by_caller = "ignore" in given
@@ -178,7 +176,7 @@ async def outcome(example: str, options: str, folder: Path, *, rejects: bool = F
 
     def note_logged(record: logging.LogRecord) -> bool:
         """A warning that a process has issued before is only logged."""
-        if getattr(record, "code", None) and "A person has approved" not in record.getMessage():
+        if getattr(record, "code", None):
             program.note("warns")
         return True
 
