@@ -7,7 +7,7 @@ import shlex
 import threading
 import uuid
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
@@ -18,6 +18,7 @@ from support.polling import eventually_sync
 from support.terminal import Terminal
 
 from effectlog import Destination, Retry, RunFailed, durable_task, effect, operation_id
+from effectlog._base.http_server import PromptServer
 
 LOST = 0
 
@@ -26,7 +27,7 @@ class OutOfStock(Exception):
     pass
 
 
-class Warehouse(HTTPServer):
+class Warehouse(PromptServer):
     """Gives its ``answers`` in order, and repeats the last one."""
 
     def __init__(self) -> None:
