@@ -19,8 +19,8 @@ import pytest
 from support.shared_folders import made_once
 
 ROOT = Path(__file__).parents[2]
-RELEASES = ("647e976", "6eef58e", "23a7a89", "5665f57", "30e28e9", "8bcc853", "3339de4")
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH = RELEASES
+RELEASES = ("647e976", "6eef58e", "23a7a89", "5665f57", "30e28e9", "8bcc853", "3339de4", "df6ff38")
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH = RELEASES
 LATEST = RELEASES[-1]
 _WHOLE_NAMES = {
     FIRST: "647e976c0052dd5a395631408ede764be420d868",
@@ -30,6 +30,7 @@ _WHOLE_NAMES = {
     FIFTH: "30e28e9251cde58b3b96931c3f675fbe73a0a245",
     SIXTH: "8bcc8531a5a44a90e59be9695756e2bf2e2683f1",
     SEVENTH: "3339de47489eb1160205b8752c49add956a1d841",
+    EIGHTH: "df6ff38b295c6f00a64555b9cccf55452dd8602f",
 }
 _AIOSQLITE = "0.22.1"
 """What the first two builds work with: they reach into its connections."""

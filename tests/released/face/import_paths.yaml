@@ -31,9 +31,9 @@ effectlog.decorators.signal: [BlockingSignal, Signal, signal]
 effectlog.decorators.task: [Task, durable_task]
 effectlog.decorators.waits: [BlockingSignal, Signal, fact, signal, sleep, sleep_until]
 effectlog.destinations: [ADYEN, ALL, Answer, BRAINTREE, ByCode, CHECKOUT_COM, Destination, FOREVER, GOCARDLESS,
-  MAILGUN, MOLLIE, PAYPAL_ORDERS, PAYPAL_PAYMENTS, PAYPAL_PAYOUTS, PLAID_TRANSFER, POSTMARK, RAZORPAY_PAYOUTS, RESEND,
-  Rule, SENDGRID, SES, SHOPIFY, SLACK, SMTP, SNS_FIFO, SQS_FIFO, SQUARE, STRIPE, STRIPE_V2, TWILIO, Verdict, WISE,
-  by_code, by_name, read_answer]
+  IDEMPOTENT, MAILGUN, MOLLIE, PAYPAL_ORDERS, PAYPAL_PAYMENTS, PAYPAL_PAYOUTS, PLAID_TRANSFER, POSTMARK, RAZORPAY_PAYOUTS,
+  RESEND, Rule, SENDGRID, SES, SHOPIFY, SLACK, SMTP, SNS_FIFO, SQS_FIFO, SQUARE, STRIPE, STRIPE_V2, TWILIO, Verdict,
+  WISE, by_code, by_name, read_answer]
 effectlog.destinations.answers: [Answer, ByCode, Rule, by_code, read_answer]
 effectlog.destinations.catalogue: [ADYEN, ALL, BRAINTREE, CHECKOUT_COM, GOCARDLESS, MAILGUN, MOLLIE, PAYPAL_ORDERS,
   PAYPAL_PAYMENTS, PAYPAL_PAYOUTS, PLAID_TRANSFER, POSTMARK, RAZORPAY_PAYOUTS, RESEND, SENDGRID, SES, SHOPIFY, SLACK,

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from support.reader import surprises
 from support.released_builds import (
+    EIGHTH,
     FIFTH,
     FIRST,
     FOURTH,
@@ -55,6 +56,8 @@ PAGES = [
     (SIXTH, "docs"),
     (SEVENTH, "README.md"),
     (SEVENTH, "docs"),
+    (EIGHTH, "README.md"),
+    (EIGHTH, "docs"),
 ]
 """Every page of them that shows a program, or the folder of those pages."""
 PROMISES = [
@@ -83,8 +86,9 @@ EXAMPLE_TESTS = {
     ],
     SIXTH: ALL_EXAMPLES,
     SEVENTH: ALL_EXAMPLES,
+    EIGHTH: ALL_EXAMPLES,
 }
-"""The examples of the third, the sixth and the seventh build, and those that had changed by the fifth.
+"""The examples of the third build and of each since the sixth, and those that had changed by the fifth.
 
 The fourth build's examples are the fifth's, except for the place of three imports of the standard library.
 """
@@ -230,7 +234,7 @@ async def ship(parcel: str) -> str:
 
 @pytest.mark.slow
 @pytest.mark.gate_runs(THIRD, LATEST)
-@pytest.mark.parametrize("commit", [SECOND, THIRD, SIXTH, SEVENTH])
+@pytest.mark.parametrize("commit", [SECOND, THIRD, SIXTH, SEVENTH, EIGHTH])
 async def test_the_example_of_the_page_gives_every_guarantee_and_serves_a_worker(commit: str) -> None:
     example = runpy.run_path(str(laid_out(commit, EXAMPLE) / EXAMPLE))
     shared, clock = [example["Database"]()], MovableClock()

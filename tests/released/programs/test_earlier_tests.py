@@ -10,7 +10,17 @@ from pathlib import Path
 
 import pytest
 from support.lanes import NEEDS
-from support.released_builds import LATEST, ROOT, SECOND, SEVENTH, SIXTH, THIRD, failed_tests, laid_out
+from support.released_builds import (
+    EIGHTH,
+    LATEST,
+    ROOT,
+    SECOND,
+    SEVENTH,
+    SIXTH,
+    THIRD,
+    failed_tests,
+    laid_out,
+)
 
 INTERNAL = re.compile(
     r"^\s*(from|import) effectlog\.(?!blocking|clients|destinations|errors|telemetry|testing|ui)"
@@ -53,6 +63,7 @@ DIFFERENT = {
     THIRD: SINCE_THIRD | SINCE_BOTH | HINTS | {"test_so_is_one_of_an_effect_a_call_and_a_retry": _HINT},
     SIXTH: HINTS | {"test_a_foreign_keyword_of_an_effect_a_call_or_a_retry_is_refused": _HINT},
     SEVENTH: {},
+    EIGHTH: {},
 }
 """For each released build, the tests of what differs on purpose today, and why."""
 STEADIED = {
@@ -161,7 +172,13 @@ MENDED = {
 }
 """Flaws of the earlier tests: a thread of another test may end meanwhile, a busy loop connects late, and the
 metrics name the effects of other tests, some of which have "secret" in their names."""
-REPLACED = {SECOND: REWORDED | ADVICE | MENDED, THIRD: REWORDED | ADVICE | MENDED, SIXTH: ADVICE, SEVENTH: {}}
+REPLACED = {
+    SECOND: REWORDED | ADVICE | MENDED,
+    THIRD: REWORDED | ADVICE | MENDED,
+    SIXTH: ADVICE,
+    SEVENTH: {},
+    EIGHTH: {},
+}
 """For each released build, the pieces of its tests that are replaced before they run."""
 AS_BLIND_AS_THEN = """
 import collections
@@ -172,7 +189,7 @@ user_warnings.unraised = collections.deque(maxlen=0)
 declarations.warn_caller = user_warnings.warn
 """
 """Before 0.5, tests passed although they warned, because an error filter didn't work."""
-ALWAYS_RUN = {SEVENTH: ["tests/_core/effects/test_replay.py"]}
+ALWAYS_RUN = {EIGHTH: ["tests/_core/effects/test_replay.py"]}
 """A new release has no changed test yet, and pytest must not get an empty list."""
 
 
