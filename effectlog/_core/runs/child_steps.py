@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from functools import partial
+from typing import cast
 
+from effectlog._base.model import NEEDS_CALL
 from effectlog._base.stored_phrases import TO_ENQUEUE
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.writes import post_mark, record_failures
-from effectlog._core.context import in_task_body
+from effectlog._core.context import attempt_or_none, in_task_body
 from effectlog._core.decorators.registry import registered
 from effectlog._core.effects.determinism.divergence import check_run
 from effectlog._core.effects.determinism.earlier_steps import branch_mark, run_step
@@ -60,7 +62,7 @@ async def _check_divergence(
 ) -> None:
     earlier, new = attempt.journal.earlier_steps, []
     for command in commands:  # They are stored together, so their order doesn't matter.
-        steps = [run_step(run.task, command.idempotency_key)[0] for run in command.runs]
+        steps = _steps_of(command)
         for step in steps:
             earlier.note_reached(step)
         if not any(step in earlier.runs for step in steps):
@@ -68,6 +70,18 @@ async def _check_divergence(
     for command in new:
         task, key = command.runs[0].task, command.idempotency_key
         await check_run(attempt, task, key, is_async, RunExists(attempt, service, (task,), key))
+
+
+def note_conflict(command: c.CreateRuns) -> None:
+    """Note that the command's key belongs to other arguments, so that the calling task reaches no step."""
+    attempt = cast("Attempt", attempt_or_none())
+    if in_task_body() and (earlier := attempt.journal.earlier_steps) is not None:
+        for step in _steps_of(command):
+            earlier.note_conflict(step)
+
+
+def _steps_of(command: c.CreateRuns) -> list[str]:
+    return [run_step(run.task.removeprefix(NEEDS_CALL), command.idempotency_key)[0] for run in command.runs]
 
 
 class RunExists(Read[bool]):

@@ -76,8 +76,7 @@ async def check_effect(call: CallState) -> None:
     stop_if_overruled(call)
     attempt, key, spec, effect = call.attempt, call.call.key, call.spec, call.effect
     tried = None if effect is None else (effect.attempt, effect.started_at)
-    harmless = spec.after_doubt or spec.is_model_request
-    missed = [] if harmless else await _missed(attempt, key, spec.name, tried, spec.is_async)
+    missed = [] if spec.is_harmless else await _missed(attempt, key, spec.name, tried, spec.is_async)
     asks = _to_approve(attempt, key, what := f"effect {key!r}", missed)
     if asks and effect is not None and effect.unsettled:
         call.hold(f"an earlier attempt went on to {asks}, so a resend would take another way")

@@ -27,6 +27,15 @@ doubt, and no earlier attempt took a step after its error, to go on without it i
         crash()
     send("b")
     # Attempt 1 sends a. Attempt 2 sends a, warns, sends b.
+
+4. A call that conflicts with its step's record doesn't reach it. The task may take that error for a failure::
+
+    try:
+        send("a", card="visa" if first else "amex")
+    except Exception:
+        send("b")
+    crash()
+    # Attempt 1 sends a. Attempt 2 warns, sends b.
 """
 
 from __future__ import annotations
@@ -36,6 +45,7 @@ import math
 import threading
 import time
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Any
@@ -120,7 +130,10 @@ class EarlierSteps:
         self._last = (attempt.fence.attempt - 1, math.inf) if attempt.task.ignore else None
         """With ``ignore=``, the place of a step that may have been applied during any earlier call."""
         self._lock = threading.Lock()
-        self._ahead = _in_order([*self._effects(), *self._runs(children), *self._signals()])
+        self._steps = _in_order([*self._effects(), *self._runs(children), *self._signals()])
+        self._ahead = dict(self._steps)
+        self._calls: Counter[str] = Counter()
+        """How many of this attempt's calls count as having reached each step."""
         self.resumed_at = START
         self._stalled_at: float | None = None
         self.waiting: list[asyncio.Task[Any] | None] = []
@@ -197,6 +210,7 @@ class EarlierSteps:
 
     def note_reached(self, key: str) -> None:
         with self._lock:
+            self._calls[key] += 1
             if self._ahead.pop(key, None) is not None:
                 self._stalled_at = None
 
@@ -210,7 +224,19 @@ class EarlierSteps:
         """Note an error that leaves the step in doubt, so that it may not count as reached (rule 3)."""
         if (step := self._not_acted_on.get(key)) is not None:
             with self._lock:
-                self._ahead = _in_order([*self._ahead.values(), step])
+                self._put_back(step)
+
+    def note_conflict(self, key: str) -> None:
+        """Note that a call doesn't fit the step's record. Another call may have reached it (rule 4)."""
+        with self._lock:
+            self._calls[key] -= 1
+            if self._calls[key] <= 0 and key in self._steps:
+                # A moved function looks like a removed one, but the task still uses its key.
+                self._put_back(self._steps[key]._replace(minor=False))
+
+    def _put_back(self, step: EarlierStep) -> None:
+        self._ahead = _in_order([*self._ahead.values(), step])
+        del self._calls[step.key]
 
     def note_reported(self, key: str) -> None:
         self.reported = self._excused[key] = self._attempt.fence.attempt - 1
