@@ -129,7 +129,7 @@ async def _missed(
 
     def missed(*, concurrent: bool = False) -> list[EarlierStep]:
         intent = earlier.intent(key, name, tried)._replace(concurrent=concurrent)
-        return missed_steps(intent, earlier.ahead(), strict=attempt.task.is_strict)
+        return missed_steps(intent, earlier.ahead(of=key), strict=attempt.task.is_strict)
 
     in_body = attempt.body.is_main_caller
     if tried is not None and in_body:

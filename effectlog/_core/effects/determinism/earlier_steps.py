@@ -28,7 +28,14 @@ doubt, and no earlier attempt took a step after its error, to go on without it i
     send("b")
     # Attempt 1 sends a. Attempt 2 sends a, warns, sends b.
 
-4. A call that conflicts with its step's record doesn't reach it. The task may take that error for a failure::
+4. A call that was already under way is no reaction to that doubt, so it skips nothing::
+
+    calls = [send_async("a", Lost, Lost), send_async("b", Lost, Lost)]
+    await asyncio.gather(*calls, return_exceptions=True)
+    crash()
+    # With on_divergence="hold": Attempt 1 sends a, sends b. Attempt 2 sends b, sends a.
+
+5. A call that conflicts with its step's record doesn't reach it. The task may take that error for a failure::
 
     try:
         send("a", card="visa" if first else "amex")
@@ -134,6 +141,10 @@ class EarlierSteps:
         self._ahead = dict(self._steps)
         self._calls: Counter[str] = Counter()
         """How many of this attempt's calls count as having reached each step."""
+        self._doubts: list[str] = []
+        """The steps that this attempt has left in doubt, and that don't count as reached, in order."""
+        self._doubts_before: dict[str, int] = {}
+        """How many of those there were when each step's latest call began."""
         self.resumed_at = START
         self._stalled_at: float | None = None
         self.waiting: list[asyncio.Task[Any] | None] = []
@@ -200,10 +211,11 @@ class EarlierSteps:
 
     # --- this attempt's progress ---------------------------------------------------------------
 
-    def ahead(self) -> list[EarlierStep]:
-        """Return the steps that this attempt hasn't reached, in order."""
+    def ahead(self, of: str | None = None) -> list[EarlierStep]:
+        """Return the unreached steps in order, less the doubts since the call ``of`` began (rule 4)."""
         with self._lock:
-            return list(self._ahead.values())
+            beside = set(self._doubts[self._doubts_before[of] :] if of in self._doubts_before else ())
+            return [step for step in self._ahead.values() if step.key not in beside]
 
     def is_ahead(self, key: str) -> bool:
         return key in self._ahead
@@ -211,6 +223,7 @@ class EarlierSteps:
     def note_reached(self, key: str) -> None:
         with self._lock:
             self._calls[key] += 1
+            self._doubts_before[key] = len(self._doubts)
             if self._ahead.pop(key, None) is not None:
                 self._stalled_at = None
 
@@ -225,9 +238,10 @@ class EarlierSteps:
         if (step := self._not_acted_on.get(key)) is not None:
             with self._lock:
                 self._put_back(step)
+                self._doubts.append(key)
 
     def note_conflict(self, key: str) -> None:
-        """Note that a call doesn't fit the step's record. Another call may have reached it (rule 4)."""
+        """Note that a call doesn't fit the step's record. Another call may have reached it (rule 5)."""
         with self._lock:
             self._calls[key] -= 1
             if self._calls[key] <= 0 and key in self._steps:

@@ -36,6 +36,7 @@ from effectlog import (
     signal,
 )
 from effectlog._core.context import attempt_or_none
+from effectlog.destinations import IDEMPOTENT
 
 __all__ = ["log", "providers", "store"]
 
@@ -676,3 +677,76 @@ async def test_a_fallback_after_an_earlier_attempts_doubt_needs_approval(
     with pytest.raises(RunFailed):
         await log.run(pays := holding(pay, "caller"))
     assert ((await question_of(log, pays)).missed.endswith("a'"), providers.applied) == (True, [])
+
+
+@durable_task(name="divergence.async_sender", key="{name}", retry="caller")
+async def async_sender(name: str) -> str:
+    return await send_async(name)
+
+
+@effect(key="send:{name}", destination=IDEMPOTENT.replace(settle=0.2))
+async def settling(name: str) -> str:
+    return current.request(name)
+
+
+async def first_is_slow(name: str) -> str:
+    return await (settling if name == "a" else send_async)(name)
+
+
+CONCURRENT_STEPS = pytest.mark.parametrize(
+    "step", [send_async, first_is_slow, async_sender], ids=["effect", "slow effect", "task"]
+)
+STRICTNESS = pytest.mark.parametrize(
+    "options", [{}, {"on_divergence": "hold"}, {"ignore": "card"}], ids=["warn", "hold", "ignore"]
+)
+
+
+@STRICTNESS
+@CONCURRENT_STEPS
+async def test_concurrent_resends_that_stay_in_doubt_are_no_other_way(
+    log: EffectLog,
+    providers: Providers,
+    alarms: list[Any],
+    step: Any,
+    options: dict[str, str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def mail_all(card: str = "visa") -> None:
+        for outcome in await asyncio.gather(*map(step, "abc"), return_exceptions=True):
+            if isinstance(outcome, BaseException):
+                raise outcome
+
+    # The first call waits for the last to begin, and looks again only when that has failed.
+    monkeypatch.setattr("effectlog._core.effects.determinism.divergence._POLL", 0.1)
+    providers.errors |= {name: [TimeoutError(), TimeoutError()] for name in "abc"}
+    mails = task(mail_all, "caller", key="order", **options)
+    for _ in range(2):
+        with pytest.raises(RunFailed, match="TimeoutError"):
+            await log.run(mails)
+    await log.run(mails)
+    assert (providers.requests, alarms) == (dict.fromkeys("abc", 3), [])
+
+
+@CONCURRENT_STEPS
+@pytest.mark.parametrize("place", ["in its branch", "after the gather"])
+async def test_a_fallback_for_one_of_two_concurrent_doubts_needs_approval(
+    log: EffectLog, providers: Providers, step: Any, place: str
+) -> None:
+    async def branch() -> None:
+        try:
+            await step("a")
+        except BrokenPipeError:
+            if place == "in its branch":
+                await step("c")
+
+    async def pay() -> None:
+        error, _ = await asyncio.gather(branch(), step("b"), return_exceptions=True)
+        if error is not None:
+            raise error
+        await step("c")
+
+    providers.errors |= {name: [TimeoutError(), BrokenPipeError()] for name in "ab"}
+    with pytest.raises(RunFailed):
+        await log.run(pays := holding(pay, "caller"))
+    assert "a'" in (await question_of(log, pays)).missed
+    assert (providers.requests, providers.applied) == ({"a": 2, "b": 2}, [])
