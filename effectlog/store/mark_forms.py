@@ -25,15 +25,21 @@ two releases can share a store. ``RunRecord.marks`` omits notes.
 
 
 class Form:
-    """The marks of one kind whose keys fit one template. A field ends at the first text after it."""
+    """The marks of one kind whose keys fit one template. A field ends at the first text after it.
 
-    def __init__(self, template: str, *, since: str, kind: MarkKind = NOTE) -> None:
-        self.template, self.since, self.kind = template, since, kind
+    A ``(str, Enum)`` is spelled by its value, as a row has it. A form that only calls look up is
+    ``formatted`` instead, which gives the member's name: unfinished runs have such marks.
+    """
+
+    def __init__(self, template: str, *, since: str, kind: MarkKind = NOTE, formatted: bool = False) -> None:
+        self.template, self.since, self.kind, self._formatted = template, since, kind, formatted
         texts = re.split(r"\{\w+\}", template)
         self._format, self._pattern = "{}".join(texts), "(?s)" + "(.*?)".join(map(re.escape, texts))
         self.prefix = texts[0]
 
     def key(self, *fields: object) -> str:
+        if not self._formatted:
+            fields = tuple(str.__str__(field) if isinstance(field, str) else field for field in fields)
         return self._format.format(*fields)
 
     def id(self, *fields: object) -> tuple[MarkKind, str]:
@@ -54,7 +60,7 @@ class Form:
 
 # --- Approvals ----------------------------------------------------------------------------------------------
 
-QUESTION = Form("{number}:{effect}", since="0.1", kind=MarkKind.QUESTION)
+QUESTION = Form("{number}:{effect}", since="0.1", kind=MarkKind.QUESTION, formatted=True)
 """An effect's question, counted from 1. Its ``ANSWER`` or its ``VOID`` mark has the same key."""
 
 # --- An effect in doubt -------------------------------------------------------------------------------------
@@ -70,9 +76,9 @@ OWNERS_DEAD_AT = Form("dead:{doubt}:{effect}", since="0.1")
 """When all earlier owners that might still send it were found dead."""
 LOOK_AGAIN = Form("again:{version}:{effect}", since="0.1")
 """An operator has requested a new look-up. The version of the effect's row makes the key unique."""
-LOST_ANSWER = Form("lost/{effect}", since="0.4")
+LOST_ANSWER = Form("lost/{effect}", since="0.4", formatted=True)
 """The first error that left a request unanswered. Since 0.6, ``by`` is set if that call made one write."""
-UNSENT = Form("unsent/{requests}/{effect}", since="0.4")
+UNSENT = Form("unsent/{requests}/{effect}", since="0.4", formatted=True)
 """After this many requests, only undeclared errors such as a refused connection cause the doubt."""
 
 # --- The branch that an attempt took ------------------------------------------------------------------------

@@ -78,6 +78,13 @@ class Key(str, enum.Enum):  # noqa: UP042 - a StrEnum is formatted as its value,
     CHARGE = "charge"
 
 
+@pytest.mark.parametrize("name", [name for name, form in FORMS.items() if form.template.endswith("{effect}")])
+def test_an_enum_is_spelled_as_its_row_has_it_unless_only_calls_look_the_mark_up(name: str) -> None:
+    fields = RELEASED[name][2][:-1]
+    spelled = "Key.CHARGE" if name in ("QUESTION", "LOST_ANSWER", "UNSENT") else "charge"
+    assert FORMS[name].key(*fields, Key.CHARGE) == FORMS[name].key(*fields, spelled)
+
+
 class LostAnswer(TimeoutError):
     pass
 

@@ -60,9 +60,19 @@ def next_generation(state: CallState, effect: EffectRow | None) -> int:
     if effect is None or not effect.generation:
         return 0
     by_stripe = is_v1(state.spec.destination) and effect.resolved_by is None
-    unused = effect.operation_id == operation_id(effect.run_id, effect.key, effect.generation - 1)
+    unused = effect.operation_id == operation_id(effect.run_id, state.call.key, effect.generation - 1)
     keeps_key = by_stripe and unused and has_later_step(state, effect.attempt)
     return effect.generation - 1 if keeps_key else effect.generation
+
+
+def next_operation_id(state: CallState, effect: EffectRow | None, generation: int) -> str:
+    """Return the next request's operation id, which is the recorded one unless that may have been replaced.
+
+    A call that has taken its key from the row can't compute that id if the key was a ``(str, Enum)``.
+    """
+    if effect is not None and (effect.unsettled or not effect.generation):
+        return effect.operation_id
+    return operation_id(state.attempt.run_id, state.call.key, generation)
 
 
 @lru_cache

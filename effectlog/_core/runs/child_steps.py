@@ -14,7 +14,7 @@ from effectlog._core.attempt.writes import post_mark, record_failures
 from effectlog._core.context import attempt_or_none, in_task_body
 from effectlog._core.decorators.registry import registered
 from effectlog._core.effects.determinism.divergence import check_run
-from effectlog._core.effects.determinism.earlier_steps import branch_mark, run_step
+from effectlog._core.effects.determinism.earlier_steps import branch_mark, run_steps
 from effectlog._core.effects.determinism.fail_over import note_step
 from effectlog._core.effects.sync_or_async import Read, run_async, run_blocking
 from effectlog._core.runs.callers_thread import blocked, on_callers_thread
@@ -81,7 +81,8 @@ def note_conflict(command: c.CreateRuns) -> None:
 
 
 def _steps_of(command: c.CreateRuns) -> list[str]:
-    return [run_step(run.task.removeprefix(NEEDS_CALL), command.idempotency_key)[0] for run in command.runs]
+    tasks = (run.task.removeprefix(NEEDS_CALL) for run in command.runs)
+    return [step for task in tasks for step in run_steps(task, command.idempotency_key)]
 
 
 class RunExists(Read[bool]):

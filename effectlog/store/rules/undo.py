@@ -47,7 +47,7 @@ def begun_mark(marks: Iterable[MarkRow]) -> MarkRow | None:
 
 
 def arguments_id(run_id: str, effect_key: str) -> MarkId:
-    return run_id, *forms.UNDO_ARGUMENTS.id(str.__str__(effect_key))  # An enum's value, as the row has it.
+    return run_id, *forms.UNDO_ARGUMENTS.id(effect_key)
 
 
 def keep_arguments(working_set: WorkingSet, command: c.StartEffect, undo: c.Undoable) -> None:

@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import os
 import re
 import shlex
@@ -62,7 +63,7 @@ def transfer(card: str = "visa", **options: Any) -> str:
     return stripe.Transfer.create(amount=5, description=card, **options).id
 
 
-def as_effect(function: Callable[..., Any] = transfer, key: str = "pay", **options: Any) -> Any:
+def as_effect(function: Callable[..., Any] = transfer, key: Any = "pay", **options: Any) -> Any:
     return effect(key=key, name=uuid.uuid4().hex, **{"destination": CONTRACT} | options)(function)
 
 
@@ -262,6 +263,19 @@ def test_no_new_key_pays_beside_a_fallback(tries: int, server: StripeServer, log
     server.fails = None
     fails(task, 3)
     assert (keys(server), len(server.applied), cheques) == ("a" * 4 * tries, 0, [1])
+
+
+@allows("another-way")
+def test_no_new_key_pays_beside_a_fallback_if_the_effects_key_is_an_enum(
+    server: StripeServer, log: EffectLog
+) -> None:
+    key = enum.Enum("Key", {"PAY": "pay"}, type=str).PAY
+    server.fails, cheques = 400, []
+    task = with_fallback(as_effect(lambda: transfer(), key=lambda: key, retry=Retry(2, delay=0)), cheques)
+    failure(task)
+    server.fails = None
+    fails(task, 3)
+    assert (keys(server), len(server.applied), cheques) == ("a" * 8, 0, [1])
 
 
 @allows("another-way")

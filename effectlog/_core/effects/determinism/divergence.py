@@ -47,6 +47,7 @@ from effectlog._core.effects.determinism.earlier_steps import (
     EarlierSteps,
     branch_mark,
     run_step,
+    run_steps,
 )
 from effectlog._core.effects.determinism.fail_over import latest_refusal, stop_if_overruled
 from effectlog._core.effects.determinism.lost_answers import earlier_error
@@ -101,7 +102,8 @@ async def check_run(
     """
     key, what = run_step(task, run_key)
     earlier: EarlierSteps = attempt.journal.earlier_steps
-    missed = await _missed(attempt, key, task, earlier.runs.get(key), is_async)
+    tried = next(filter(None, map(earlier.runs.get, run_steps(task, run_key))), None)
+    missed = await _missed(attempt, key, task, tried, is_async)
     if missed and exists is not None and await exists:
         return
     _check_step(attempt, key, task, what, missed)

@@ -63,7 +63,7 @@ from effectlog._core.attempt.stop import Unable
 from effectlog._core.decorators.registry import alerts_called, is_alert, registered
 from effectlog._core.effects.determinism.divergence_rule import START, EarlierStep, Intent, Place
 from effectlog._core.effects.determinism.tries import may_be_applied
-from effectlog._core.features.once.marks import joined_keys
+from effectlog._core.features.once.marks import joined_keys, spellings
 from effectlog.errors import StoreError
 from effectlog.store import commands as c
 from effectlog.store import mark_forms as forms
@@ -84,8 +84,13 @@ def run_step(task: str, key: str | None) -> tuple[str, str]:
     return f"run:{task} {key}", f"task {task} with key {key!r}"
 
 
+def run_steps(task: str, key: str | None) -> list[str]:
+    """Return each key under which the records of earlier attempts may have that step."""
+    return [run_step(task, spelled)[0] for spelled in spellings(key or "")]
+
+
 def signal_step(key: str) -> str:
-    return f"signal {key!r}"
+    return f"signal {str.__str__(key)!r}"  # An enum's value, as the signal's mark has it.
 
 
 async def load_earlier_steps(attempt: Attempt) -> None:

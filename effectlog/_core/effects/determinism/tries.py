@@ -109,8 +109,9 @@ def _is_guessed(effect: EffectRow) -> bool:
     """Whether a person's "not applied" may be wrong, which is safe only while the operation id stays."""
     if effect.final or not is_decided(effect) or (contract := stored_contract(effect)) is None:
         return False
-    same_id = effect.operation_id == operation_id(effect.run_id, effect.key, effect.generation)
-    return same_id and contract.deduplicates
+    # The first id of a ``(str, Enum)`` can't be computed from the row's key.
+    next_id = operation_id(effect.run_id, effect.key, effect.generation)
+    return (not effect.generation or effect.operation_id == next_id) and contract.deduplicates
 
 
 def conflict(

@@ -12,6 +12,11 @@ from effectlog.store.rows import MarkRow
 _TASK_AND_KEY = re.compile(r"((?:\\.|[^\\ ])*) (.*)", re.DOTALL)
 
 
+def spellings(key: str) -> list[str]:
+    """Return a run key as its run has it, and as 0.6 wrote it into facts. They differ for a ``(str, Enum)``."""
+    return list(dict.fromkeys([str.__str__(key), f"{key}"]))
+
+
 def fact_key(task: str, key: str) -> str:
     """Escape the blanks in the task's name, so that the first plain blank always begins the key."""
     name = task.replace("\\", "\\\\").replace(" ", "\\ ")
