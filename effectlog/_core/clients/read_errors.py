@@ -100,7 +100,8 @@ def is_down(error: BaseException, *, seen: int | None = None) -> bool | None:
         if is_a(cause, *_UNREACHABLE) or (isinstance(cause, OSError) and cause.errno in _NO_ROUTE):
             return True
         if is_a(cause, *_SMTP_REPLIES):
-            return all(code in _SMTP_DOWN for code in smtp_codes(cause))
+            codes = set(smtp_codes(cause))  # A mail without a recipient gets no code.
+            return bool(codes) and codes.issubset(_SMTP_DOWN)
         if (status := status_of(cause)) is not None:
             return status >= _SERVER_ERROR
         if is_a(cause, "urllib.URLError", "socket.gaierror") and failed_to_connect(cause):
