@@ -8,6 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from effectlog._base.retry import Retry
 from effectlog._base.validation import texts
 from effectlog._core.decorators.spec import IgnoredArguments, TaskSpec
 from effectlog.errors import ConfigurationError
@@ -35,17 +36,23 @@ def ignoring(task: TaskSpec, given: object, beneath: Iterable[str]) -> TaskSpec:
     return replace(task, ignore=frozenset([*names, *beneath]).intersection(parameters))
 
 
+def may_ignore(task: TaskSpec) -> bool:
+    """Whether ``ignore=`` suits the task's calls. It doesn't if a worker must start or finish its runs."""
+    return task.by_caller or not any([task.is_patient, task.events, task.schedule, task.on_dead, task.undoes])
+
+
 def how_to_ignore(task: TaskSpec, names: Iterable[str]) -> str:
     """Return the declaration with which the task would ignore these parameters too."""
     wanted = task.ignore.union(names)
     listed = json.dumps([name for name in task.signature.parameters if name in wanted], ensure_ascii=False)
-    return f"@durable_task(key=..., ignore={listed})"
+    replaced = "" if task.by_caller or task.retry == Retry() else " without retry="
+    return f"@durable_task(key=..., ignore={listed}){replaced}"
 
 
-def cure_for_unstorable(task: TaskSpec, name: str, value: object) -> str:
-    """Say what to do about an argument that can't be stored."""
+def cure_for_unstorable(task: TaskSpec, name: str, value: object, *, called: bool) -> str:
+    """Say what to do about an argument that can't be stored. ``called`` is false for an enqueue."""
     cure = "Pass an identifier (an id, a URL) and build the object inside the task"
-    if _is_session(type(value)) or task.events:
+    if _is_session(type(value)) or not (called and may_ignore(task)):
         return cure
     also = "" if name == "self" else ". If an effect takes it, list it in that effect's ignore= too"
     return f"{cure}. Or let each call bring its own, by {how_to_ignore(task, [name])}{also}"

@@ -10,6 +10,7 @@ import sqlite3
 import threading
 import weakref
 from contextlib import closing
+from functools import partial
 from typing import Any
 
 import pytest
@@ -218,6 +219,58 @@ async def test_an_unstorable_argument_leads_to_ignore_unless_it_is_a_connection(
     with closing(sqlite3.connect(":memory:")) as connection, pytest.raises(EncodingError) as caught:
         await task(pay, key="order")(connection)
     assert "ignore=" not in str(caught.value)
+
+
+async def deliver(client: object) -> None:
+    await send_async("paid")
+
+
+async def refusals(start: Any) -> list[str]:
+    """Return the messages for a second value under one key, and for a value that can't be stored."""
+    await start(1)
+    with pytest.raises(IdempotencyConflict) as conflict:
+        await start(2)
+    with pytest.raises(EncodingError) as unstorable:
+        await start(Shop())
+    return [str(conflict.value), str(unstorable.value)]
+
+
+@pytest.mark.parametrize("many", [False, True], ids=["enqueue", "enqueue_many"])
+async def test_an_enqueue_is_not_advised_to_ignore(log, many: bool) -> None:
+    job = task(deliver, "caller", key="order")
+    start = (lambda value: log.enqueue_many(job, [(value,)])) if many else partial(log.enqueue, job)
+    assert ["ignore=" in message for message in await refusals(start)] == [False, False]
+
+
+@pytest.mark.parametrize(
+    "options", [{"retry": "patient"}, {"on_dead": "refund"}, {"on_failure": "undo"}], ids=str
+)
+async def test_a_task_that_needs_a_worker_is_not_advised_to_ignore(log, providers, options: Any) -> None:
+    with pytest.raises(ConfigurationError, match="ignore="):
+        task(deliver, **{"retry": None} | options, key="order", ignore="client")
+    job = task(deliver, **{"retry": None} | options, key="order")
+    assert ["ignore=" in message for message in await refusals(job)] == [False, False]
+
+
+@pytest.mark.parametrize("retry", [None, "caller", Retry(max_attempts=2)], ids=["default", "caller", "own"])
+async def test_a_calls_advice_to_ignore_can_be_followed(log, providers, retry: Any) -> None:
+    before = task(deliver, retry, key="order")
+    for message in await refusals(before):
+        assert '@durable_task(key=..., ignore=["client"])' in message
+        kept = None if " without retry=" in message else retry
+        await task(deliver, kept, key="order", ignore=["client"], aliases=before.spec.name)(Shop())
+    assert providers.requests == {"paid": 1}
+
+
+async def test_an_inner_call_is_advised_to_ignore_in_a_later_attempt_too(log, providers) -> None:
+    inner = task(deliver, "caller", key="inner")
+
+    async def outer() -> None:
+        await inner(len(providers.interrupted))
+        providers.interrupt()
+
+    with pytest.raises(IdempotencyConflict, match=r'ignore=\["client"\]'):
+        await task(outer, "caller", key="order")()
 
 
 @pytest.mark.framework
