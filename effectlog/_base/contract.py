@@ -147,7 +147,8 @@ class Destination:
         margin: time subtracted from the retention to allow for clock skew and network delay. The default is a
             tenth of the retention, but at most one hour.
         settle: how long an earlier request may take to become visible at the destination. A resend after a
-            takeover waits this long. A look-up that finds nothing is trusted only after this time.
+            takeover waits this long. Under ``retry="caller"`` or ``"patient"``, the time since an error
+            counts. A look-up that finds nothing is trusted only after this time.
         failure_rule: how the destination treats a key after a definite failure. ``"replayed"``: it returns
             the stored failure again; ``"forgotten"``: it executes the next request with this key;
             ``"new_key"``: it requires a new key. An effect gets a new key only if the error carries the

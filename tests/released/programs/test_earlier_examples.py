@@ -86,7 +86,10 @@ EXAMPLE_TESTS = {
     ],
     SIXTH: ALL_EXAMPLES,
     SEVENTH: ALL_EXAMPLES,
-    EIGHTH: ALL_EXAMPLES,
+    EIGHTH: [
+        *ALL_EXAMPLES,
+        "tests/examples/test_stripe_shop.py::test_a_paid_order_is_shipped_once_however_the_shop_hears_of_it",
+    ],
 }
 """The examples of the third build and of each since the sixth, and those that had changed by the fifth.
 
