@@ -8,9 +8,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from effectlog._base.retry import Retry
 from effectlog._base.validation import texts
-from effectlog._core.decorators.spec import IgnoredArguments, TaskSpec
+from effectlog._core.decorators.spec import DEFAULT_RETRY, IgnoredArguments, TaskSpec
 from effectlog.errors import ConfigurationError
 
 _DRIVERS = {"sqlalchemy", "django", "sqlite3", "aiosqlite", "psycopg", "psycopg2", "asyncpg", "pymysql"}
@@ -45,7 +44,7 @@ def how_to_ignore(task: TaskSpec, names: Iterable[str]) -> str:
     """Return the declaration with which the task would ignore these parameters too."""
     wanted = task.ignore.union(names)
     listed = json.dumps([name for name in task.signature.parameters if name in wanted], ensure_ascii=False)
-    replaced = "" if task.by_caller or task.retry == Retry() else " without retry="
+    replaced = "" if task.by_caller or task.retry is DEFAULT_RETRY else " without retry="
     return f"@durable_task(key=..., ignore={listed}){replaced}"
 
 

@@ -252,7 +252,7 @@ async def test_a_task_that_needs_a_worker_is_not_advised_to_ignore(log, provider
     assert ["ignore=" in message for message in await refusals(job)] == [False, False]
 
 
-@pytest.mark.parametrize("retry", [None, "caller", Retry(max_attempts=2)], ids=["default", "caller", "own"])
+@pytest.mark.parametrize("retry", [None, "caller", Retry()], ids=["default", "caller", "own"])
 async def test_a_calls_advice_to_ignore_can_be_followed(log, providers, retry: Any) -> None:
     before = task(deliver, retry, key="order")
     for message in await refusals(before):

@@ -35,7 +35,8 @@ doubt, and no earlier attempt took a step after its error, to go on without it i
     crash()
     # With on_divergence="hold": Attempt 1 sends a, sends b. Attempt 2 sends b, sends a.
 
-5. A call that conflicts with its step's record doesn't reach it. The task may take that error for a failure::
+5. A call that conflicts with its step's record doesn't reach it, because the task may take that error for a
+failure. An inner task that fails with a conflict counts as one in doubt (rule 3)::
 
     try:
         send("a", card="visa" if first else "amex")

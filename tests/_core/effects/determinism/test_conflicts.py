@@ -25,6 +25,7 @@ from effectlog import (
     current_log,
     durable_task,
     effect,
+    fact,
 )
 from effectlog._core.decorators.registry import recent_alerts
 
@@ -115,6 +116,62 @@ async def test_under_ignore_the_call_fails_before_the_fallback(
     with pytest.raises(RunFailed, match="EffectConflict"):
         await log.run(checkout(payment, ignore="card"))
     assert "wallet" not in providers.requests
+
+
+@pytest.mark.parametrize("pay", [charge, bill], ids=["of its effect", "of its inner task"])
+async def test_a_fallback_for_an_inner_task_that_has_failed_over_a_conflict_needs_approval(
+    log: EffectLog, providers: Providers, pay: Any
+) -> None:
+    prices = [100]
+
+    def pay_by_card() -> None:
+        pay(prices[-1])
+        prices.append(120)
+        current.interrupt("inner")
+
+    inner = task(pay_by_card, "caller", key="card")
+
+    def pays() -> None:
+        if current_attempt().number == 1:
+            current_log().sync.enqueue(inner)
+            current.interrupt()
+        try:
+            inner()
+        except (EffectConflict, IdempotencyConflict):
+            send("wallet")
+
+    with pytest.raises(RunHeld):
+        await log.run(task(pays, key="order", on_divergence="hold"))
+    assert providers.applied == ["charge"]
+
+
+async def test_an_inner_tasks_conflict_that_the_task_has_acted_on_is_replayed_like_any_error(
+    log: EffectLog, providers: Providers
+) -> None:
+    inner = task(lambda: (charge(100), charge(120)), "caller", key="card")
+
+    def sells() -> None:
+        with suppress(EffectConflict):
+            inner()
+        send("notice")
+        current.interrupt()
+        send("ship")
+
+    await log.run(task(sells, on_divergence="hold"))
+    assert providers.applied == ["charge", "notice", "ship"]
+
+
+async def test_a_fact_keeps_an_argument_from_conflicting_in_a_later_attempt(
+    log: EffectLog, providers: Providers
+) -> None:
+    def sells() -> None:
+        with suppress(IdempotencyConflict):
+            current_log().sync.enqueue(bill, fact("amount", amount))
+        current.interrupt()
+        send("ship")
+
+    await log.run(task(sells, on_divergence="hold"))
+    assert providers.applied == ["ship"]
 
 
 @allows("another-way")

@@ -679,11 +679,6 @@ async def test_a_fallback_after_an_earlier_attempts_doubt_needs_approval(
     assert ((await question_of(log, pays)).missed.endswith("a'"), providers.applied) == (True, [])
 
 
-@durable_task(name="divergence.async_sender", key="{name}", retry="caller")
-async def async_sender(name: str) -> str:
-    return await send_async(name)
-
-
 @effect(key="send:{name}", destination=IDEMPOTENT.replace(settle=0.2))
 async def settling(name: str) -> str:
     return current.request(name)
@@ -693,8 +688,14 @@ async def first_is_slow(name: str) -> str:
     return await (settling if name == "a" else send_async)(name)
 
 
+@durable_task(name="divergence.branch", key="{name}", retry="caller")
+async def uneven_branch(name: str) -> str:
+    await asyncio.sleep(0.1 if name == "a" else 0)  # Stands for a query, which a sibling's doubt overtakes.
+    return await send_async(name)
+
+
 CONCURRENT_STEPS = pytest.mark.parametrize(
-    "step", [send_async, first_is_slow, async_sender], ids=["effect", "slow effect", "task"]
+    "step", [send_async, first_is_slow, uneven_branch], ids=["effect", "slow effect", "task"]
 )
 STRICTNESS = pytest.mark.parametrize(
     "options", [{}, {"on_divergence": "hold"}, {"ignore": "card"}], ids=["warn", "hold", "ignore"]
