@@ -13,7 +13,7 @@ _TASK_AND_KEY = re.compile(r"((?:\\.|[^\\ ])*) (.*)", re.DOTALL)
 
 
 def spellings(key: str) -> list[str]:
-    """Return a run key as its run has it, and as 0.6 wrote it into facts. They differ for a ``(str, Enum)``."""
+    """Return a run key as its run has it, and as the facts of 0.6 do. A ``(str, Enum)`` has two."""
     return list(dict.fromkeys([str.__str__(key), f"{key}"]))
 
 

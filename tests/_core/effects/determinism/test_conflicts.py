@@ -1,4 +1,4 @@
-"""Danger: a task takes a conflict for a failed charge and pays elsewhere, although the charge has happened."""
+"""Danger: a task takes a conflict for a failed charge and pays elsewhere, although it has charged."""
 
 from __future__ import annotations
 
