@@ -27,8 +27,8 @@ two releases can share a store. ``RunRecord.marks`` omits notes.
 class Form:
     """The marks of one kind whose keys fit one template. A field ends at the first text after it.
 
-    A ``(str, Enum)`` is spelled by its value, as a row has it. A form that only calls look up is
-    ``formatted`` instead, which gives the member's name: unfinished runs have such marks.
+    A form spells a ``(str, Enum)`` by its value, so that the mark matches the effect's row. A ``formatted``
+    form uses the member's name, as the marks of unfinished runs do. Only calls look those marks up.
     """
 
     def __init__(self, template: str, *, since: str, kind: MarkKind = NOTE, formatted: bool = False) -> None:

@@ -13,7 +13,7 @@ _TASK_AND_KEY = re.compile(r"((?:\\.|[^\\ ])*) (.*)", re.DOTALL)
 
 
 def spellings(key: str) -> list[str]:
-    """Return a run key as its run has it, and as the facts of 0.6 do. A ``(str, Enum)`` has two."""
+    """Return the run key's value. For a ``(str, Enum)``, add the name that 0.6 wrote into its facts."""
     return list(dict.fromkeys([str.__str__(key), f"{key}"]))
 
 
