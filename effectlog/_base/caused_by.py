@@ -1,4 +1,4 @@
-"""``caused_by``, which matches an error by the error that it wraps."""
+"""``caused_by``, which matches an error by the error that it wraps, and the base of such matchers."""
 
 from __future__ import annotations
 
@@ -8,16 +8,20 @@ from effectlog._base.validation import error_types
 from effectlog.errors import ConfigurationError
 
 
-class CausedBy(type):
-    """The metaclass of what ``caused_by`` returns, so that it fits wherever an exception class does."""
+class Matcher(type):
+    """The metaclass of an entry that fits wherever an exception class does, but names no class."""
+
+    def __call__(cls, *_: Any, **__: Any) -> NoReturn:
+        raise TypeError(f"{cls.__name__} is for final=, not_applied= and give_up_on=; it can't be raised")
+
+
+class CausedBy(Matcher):
+    """The metaclass of what ``caused_by`` returns."""
 
     causes: tuple[type[BaseException], ...]
 
     def __instancecheck__(cls, error: Any) -> bool:
         return isinstance(error, Exception) and isinstance(error.__cause__, cls.causes)
-
-    def __call__(cls, *_: Any, **__: Any) -> NoReturn:
-        raise TypeError(f"{cls.__name__} is for final=, not_applied= and give_up_on=; it can't be raised")
 
 
 def caused_by(*causes: type[BaseException]) -> type[Exception]:
@@ -38,5 +42,5 @@ def caused_by(*causes: type[BaseException]) -> type[Exception]:
 
 
 def by_class(kinds: tuple[type[BaseException], ...]) -> tuple[type[BaseException], ...]:
-    """Return the entries that match an error itself, and not its cause."""
-    return tuple(kind for kind in kinds if not isinstance(kind, CausedBy))
+    """Return the entries that match an error by its own class."""
+    return tuple(kind for kind in kinds if not isinstance(kind, Matcher))

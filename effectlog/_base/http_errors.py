@@ -8,6 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+STATUS: Final = "_effectlog_status"
+"""The attribute of a replayed error that has its status. Its response or its cause may not have been kept."""
+_CHAIN: Final = 5
 _STATUS_FIELDS: Final = ("status_code", "http_status", "status", "code")
 _NO_STATUS: Final = {"aiosmtplib.errors", "aiohttp.http_exceptions"}
 """Their ``code`` is an SMTP reply, or the 400 that aiohttp makes up for a response that it can't parse."""
@@ -21,6 +24,19 @@ def status_of(error: BaseException) -> int | None:
     candidates = [attribute(owner, name) for owner in owners for name in _STATUS_FIELDS]
     candidates.append(aws_metadata(response).get("HTTPStatusCode"))
     return next((status for status in map(_as_status, candidates) if status is not None), None)
+
+
+def with_status(error: BaseException | None, depth: int = _CHAIN) -> BaseException | None:
+    """Return the error if it has a status, or else the nearest of its causes that has one."""
+    if error is None or STATUS in vars(error) or status_of(error) is not None:
+        return error
+    return with_status(error.__cause__, depth - 1) if depth > 1 else None
+
+
+def status_behind(error: BaseException) -> int | None:
+    """Return the status of the error, or of the error that it was raised from."""
+    answered = with_status(error)
+    return None if answered is None else vars(answered).get(STATUS) or status_of(answered)
 
 
 def error_status(value: Any) -> int | None:

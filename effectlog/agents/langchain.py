@@ -110,10 +110,9 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
     def _request(self, attempt: Attempt, key: str, request: Any, handler: Callable[..., Any]) -> Any:
         model = request.model
         own = vars(getattr(model, "bound", model)), getattr(model, "kwargs", None)
-        policy = self._tools.model_policy(
-            attempt, servers_in([request.tools, request.model_settings, own]), model
-        )
-        return record(attempt, "agent.model", key, partial(handler, request), policy, model)
+        servers = list(servers_in([request.tools, request.model_settings, own]))
+        options = self._tools.model_options(attempt, servers, model)
+        return record(attempt, "agent.model", key, partial(handler, request), **options)
 
     def wrap_tool_call(self, request: ToolCallRequest, handler: Callable[..., Any]) -> Any:
         """Call the tool by its rule, and report a refusal to the model."""

@@ -239,25 +239,27 @@ class _Operation:
                 errors.append(error)
                 raise
         ctx = params.ctx if hasattr(params, "ctx") else params.run_context
-        run, policy = _run_of(attempt, self.agent, ctx), "resend"
+        run = _run_of(attempt, self.agent, ctx)
+        options: Mapping[str, Any]
         if isinstance(kind, durable.ModelRequestId):
             name, keyed = "model", run.model_request()
             native = params.model_request_parameters.native_tools
             servers = [tool.unique_id for tool in native if tool.unique_id.startswith(SERVER)]
-            policy = self.tools.model_policy(
-                attempt, [*servers, *servers_in(params.model_settings)], ctx.model
-            )
+            servers += servers_in(params.model_settings)
+            options = self.tools.model_options(attempt, servers, ctx.model)
         else:
             name = durable.JournalOperationNamer("").operation_name(kind).removeprefix("__")
             # The hooks of concurrent tool calls run in another order on replay.
             keyed = run.operation(name, *filter(None, [ctx.tool_call_id]))
+            to_model = isinstance(kind, durable.ModelCountTokensId | durable.ModelCompactMessagesId)
+            options = recording.ONLY_ASKS if to_model else {}
 
         async def request() -> object:
             with durable.durable_unit_scope():
                 return self.operation.result_codec.dump(await self.operation.handler(params))
 
         with keyed as key:
-            value = await recording.record(attempt, f"agent.{name}", key, request, policy, ctx.model)
+            value = await recording.record(attempt, f"agent.{name}", key, request, **options)
             if name == "model" and not (isinstance(value, dict) and value.keys() & {"parts", "response"}):
                 return ModelResponse([TextPart(recording.as_text(value))])  # It comes from a person.
             return self.operation.result_codec.load(value)

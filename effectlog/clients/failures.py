@@ -31,6 +31,7 @@ from effectlog._core.clients.failures import (
     NOT_SENT_STRIPE,
     REFUSED_SMTP,
 )
+from effectlog._core.clients.http_status import http_status
 
 __all__ = [
     "CARD_DECLINED_STRIPE",
@@ -43,4 +44,5 @@ __all__ = [
     "NOT_SENT_SOCKET",
     "NOT_SENT_STRIPE",
     "REFUSED_SMTP",
+    "http_status",
 ]

@@ -19,7 +19,7 @@ from starlette.responses import JSONResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from effectlog import errors
-from effectlog._base.caused_by import CausedBy
+from effectlog._base.caused_by import Matcher
 from effectlog._base.error_info import as_run_failed
 from effectlog._base.printable import one_line
 from effectlog._base.user_warnings import without_keys, write_to_stderr
@@ -64,7 +64,7 @@ def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | 
     for kind, status in statuses.items():
         named = isinstance(kind, type) and issubclass(kind, BaseException) and kind is not errors.EffectFailed
         is_error_status = isinstance(status, int) and status in range(400, 600)
-        if not named or isinstance(kind, CausedBy) or not is_error_status:
+        if not named or isinstance(kind, Matcher) or not is_error_status:
             raise errors.ConfigurationError(
                 f"answer_errors(final={{{kind!r}: {status!r}}}): map the class that your task or effect "
                 "raises to a status from 400 to 599"

@@ -38,10 +38,7 @@ def test_a_ticket_is_answered_after_an_outage_of_its_tool(scene, helpdesk):
     assert (scene.states(), scene.provider.applied) == (["succeeded"], {"refund": 1})
 
 
-@pytest.mark.parametrize(("outage", "state", "refunds"), [(OUTAGE, "succeeded", 1), (2 * HOUR, "held", 0)])
-def test_a_model_that_is_down_is_asked_for_the_last_time_after_an_hour(
-    scene, helpdesk, monkeypatch, outage, state, refunds
-):
+def test_a_ticket_is_answered_after_two_hours_without_its_model(scene, helpdesk, monkeypatch):
     if hasattr(helpdesk, "Model"):
         model, method = helpdesk.Model, "_generate"
     else:
@@ -53,12 +50,27 @@ def test_a_model_that_is_down_is_asked_for_the_last_time_after_an_hour(
         return answer(*args, **options)
 
     monkeypatch.setattr(model, method, ask)
-    scene.provider.go_down("503", outage)
+    scene.provider.go_down("503", 2 * HOUR)
     with running_main(helpdesk):
         scene.let_workers_finish()
-    first, _, _, fourth, *_ = scene.provider.requests["model"]
-    assert HOUR <= fourth - first < HOUR + 10 * MINUTE
-    assert (scene.states(), scene.provider.applied["refund"]) == ([state], refunds)
+    assert scene.provider.requests["model"][-1] - scene.provider.up_at < 6 * MINUTE
+    assert (scene.states(), scene.provider.applied["refund"]) == (["succeeded"], 1)
+
+
+@pytest.mark.parametrize("mistake", ["usage limit", "invalid output"])
+def test_an_error_that_each_attempt_would_replay_fails_the_run_at_once(scene, mistake):
+    pytest.importorskip("pydantic_ai")
+    edits = {
+        "usage limit": {"run(question)": "run(question, usage_limits=UsageLimits(request_limit=1))"},
+        "invalid output": {"@agent.tool_plain": "agent.output_validator(refuse)\n@agent.tool_plain"},
+    }
+    more = "\nfrom pydantic_ai import ModelRetry, UsageLimits\ndef refuse(output): raise ModelRetry('no')\n"
+    code = program("effectlog.agents.pydantic_ai")
+    helpdesk = scene.load("helpdesk", code, REFUND | edits[mistake] | {"import os\n": f"import os{more}"})
+    run = scene.log.sync.enqueue(helpdesk.answer, 1, "Where is my parcel?")
+    with scene.log.sync.worker():
+        scene.let_workers_finish()
+    assert (run.record().state, len(run.record().attempts)) == ("failed", 1)
 
 
 @pytest.fixture

@@ -8,6 +8,7 @@ import threading
 from pathlib import Path
 
 from effectlog import Destination, Retry, destinations, durable_task, effect
+from effectlog.clients import failures
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
@@ -33,6 +34,14 @@ def mail() -> int:
 @effect(key="put", destination=IDEMPOTENT, own_key=not PATIENT)
 def put() -> int:
     return call(int(PORT), "PUT", "put")
+
+
+if hasattr(failures, "http_status"):
+
+    @durable_task(name="limited", retry=PATIENT)
+    @effect(key="mail", in_doubt="resend", not_applied=failures.http_status(429))
+    def limited() -> int:
+        return call(int(PORT), "POST", "mail")
 
 
 @durable_task(name="inner", key="inner", retry="caller")

@@ -8,33 +8,36 @@ import pytest
 from mailgun.client import Client
 from mailgun.config import RetryPolicy
 from slack_sdk import WebClient, WebhookClient
+from slack_sdk.errors import SlackApiError
 from support import peers
 
 from effectlog import EffectLog, RunFailed, RunHeld, caused_by, durable_task, effect
-from effectlog.clients.failures import NOT_SENT
+from effectlog.clients.failures import NOT_SENT, http_status
 
 pytestmark = pytest.mark.slow
 
 
-@effect(key="send", in_doubt="hold", not_applied=caused_by(NOT_SENT))
+@effect(key="send", in_doubt="hold", not_applied=(caused_by(NOT_SENT), http_status(429)))
 def by_mailgun(url: str, switched: bool) -> None:
     options = {"retry_policy": RetryPolicy(max_retries=0)} if switched else {}
     with Client(auth=("api", "key"), api_url=url, **options) as client:
         client.messages.create(domain="shop.example", data={"text": "hello"}).raise_for_status()
 
 
-@effect(key="send", in_doubt="hold", not_applied=NOT_SENT)
+@effect(key="send", in_doubt="hold", not_applied=(NOT_SENT, http_status(429)))
 def by_slack(url: str, switched: bool) -> None:
     client = WebClient("token", base_url=url, retry_handlers=[] if switched else None)
     client.chat_postMessage(channel="C1", text="hello")
 
 
-@effect(key="send", in_doubt="hold", not_applied=NOT_SENT)
+@effect(key="send", in_doubt="hold", not_applied=(NOT_SENT, http_status(429)))
 def by_webhook(url: str, switched: bool) -> None:
-    WebhookClient(url, retry_handlers=[] if switched else None).send(text="hello")
+    response = WebhookClient(url, retry_handlers=[] if switched else None).send(text="hello")
+    if response.status_code != 200:
+        raise SlackApiError("not sent", response)
 
 
-@effect(key="send", in_doubt="hold", not_applied=caused_by(NOT_SENT))
+@effect(key="send", in_doubt="hold", not_applied=(caused_by(NOT_SENT), http_status(429)))
 def by_telnyx(url: str, switched: bool) -> None:
     from telnyx import Telnyx  # Takes seconds, so only the process that runs these tests imports it.
 
@@ -78,3 +81,16 @@ def test_a_refused_retry_after_a_lost_answer_stays_a_doubt(
     monkeypatch.setattr(RetryPolicy, "calculate_delay", lambda *_: 0)
     with peers.vanishing() as port, EffectLog(tmp_path / "runs.db"), pytest.raises(RunHeld):
         notify(sdk, port, False)
+
+
+@pytest.mark.parametrize("sdk", SENDERS)
+def test_a_rate_limit_holds_no_run(tmp_path: Any, sdk: str) -> None:
+    with (
+        peers.scripted((429, "{}"), (200, '{"ok": true}')) as (url, received),
+        EffectLog(tmp_path / "runs.db"),
+    ):
+        port = int(url.rpartition(":")[2])
+        with pytest.raises(RunFailed):
+            notify(sdk, port, True)
+        notify(sdk, port, True)
+    assert len(received) == 2

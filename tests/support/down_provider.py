@@ -19,11 +19,15 @@ TIMEOUT = 0.02
 
 
 class UnavailableError(Exception):
-    """The provider has answered with 503."""
+    """The provider has answered with 429 or 503."""
+
+    def __init__(self, status: int) -> None:
+        super().__init__(status)
+        self.status = status
 
 
 class Provider(ThreadingHTTPServer):
-    """While it is down, it refuses connections, answers "503", or applies a write and never answers.
+    """While it is down, it refuses connections, answers "429" or "503", or applies a write and never answers.
 
     The client then "timeouts", or waits until it is "killed".
     """
@@ -57,8 +61,8 @@ def call(port: int, method: str, path: str, key: str | None = None) -> int:
         client.request(method, f"/{path}", headers={"Idempotency-Key": key} if key else {})
         connection = client.sock
         with client.getresponse() as response:
-            if response.status == 503:
-                raise UnavailableError("503")
+            if response.status != 200:
+                raise UnavailableError(response.status)
             if response.getheader(
                 "Silent"
             ):  # The timeout begins only now, so a busy machine loses no request.
@@ -75,10 +79,10 @@ class _Handler(BaseHTTPRequestHandler):
         if self.command != "GET":
             provider.requests[path].append(provider.clock.wall())
             is_repeat = key in provider.keys or (self.command == "PUT" and provider.applied[path])
-            if fault != "503" and not is_repeat:
+            if not fault.isdigit() and not is_repeat:
                 provider.applied[path] += 1
                 provider.keys.update(filter(None, [key]))
-        self.send_response(503 if fault == "503" else 200)
+        self.send_response(int(fault) if fault.isdigit() else 200)
         if fault == "timeouts":
             self.send_header("Silent", "yes")
         self.end_headers()

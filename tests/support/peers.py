@@ -198,7 +198,10 @@ def answering(
 
 @contextmanager
 def scripted(*answers: tuple[int, str] | None) -> Iterator[tuple[str, list[bytes]]]:
-    """Yield the URL and the bodies received. An answer is a status and a body, or None if it is lost."""
+    """Yield the URL and the bodies received. An answer is a status and a body, or None if it is lost.
+
+    A 303 leads back to this server.
+    """
     received: list[bytes] = []
 
     class Handler(BaseHTTPRequestHandler):
@@ -207,11 +210,13 @@ def scripted(*answers: tuple[int, str] | None) -> Iterator[tuple[str, list[bytes
             if answer := answers[len(received) - 1]:
                 status, body = answer
                 self.send_response(status)
+                if status == 303:
+                    self.send_header("Location", "/moved")
                 self.send_header("Content-Type", f"application/{'xml' if body[0] == '<' else 'json'}")
                 self.end_headers()
                 self.wfile.write(body.encode())
 
-        do_GET = do_POST
+        do_GET = do_HEAD = do_POST
 
         def log_message(self, *_: object) -> None:
             pass

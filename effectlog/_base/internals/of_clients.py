@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Mapping
 from types import FrameType
 from typing import Any, Final
 
-from effectlog._base.http_errors import attribute, status_of
+from effectlog._base.http_errors import attribute, headers_of, status_of
 
 _SAME: Final = {"httpx2": "httpx", "httpcore2": "httpcore", "aiobotocore": "botocore"}
 """Maps forks and ports to the original package, whose function names they share."""
@@ -164,6 +164,25 @@ def answers_a_repeat(error: BaseException) -> bool:
         or bool(_had_sent(error)[True] & _REPEATERS)
         or (status_of(error) in range(500) and _is_second_try(error))  # A 5xx may only wrap its own response.
     )
+
+
+def is_counted_retry(error: BaseException) -> bool:
+    """Whether the response in this error answers a retry by an SDK that Stainless generates, as OpenAI's.
+
+    After a rename of the header, the response counts as the first. Tested in ``test_http_status.py``.
+    """
+    return headers_of(attribute(error, "request")).get("x-stainless-retry-count", "0") != "0"
+
+
+def answers_a_read(error: BaseException) -> bool:
+    """Whether the response in this error answers a request that only reads.
+
+    If a client hides its method, the request counts as a write. Tested in ``test_http_status.py``.
+    """
+    request = attribute(error, "request") or attribute(error, "request_info")  # The second is aiohttp's.
+    of_urllib = (attribute(attribute(one, "fp"), "_method") for one in (error, wrapped_by(error)))
+    methods = (attribute(request, "method"), attribute(error, "method"), *of_urllib)
+    return ({one.upper() for one in methods if isinstance(one, str)} or _methods(error)) <= _READ_ONLY
 
 
 def has_retries(adapter: object) -> bool:

@@ -1,4 +1,4 @@
-"""Reads a client's exception: any 5xx response, an outage, and ``Retry-After``."""
+"""Reads a client's exception: any 5xx response, an outage, a model's failure, and ``Retry-After``."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from typing import Any, Final
 
-from effectlog._base.http_errors import headers_of, status_of
-from effectlog._base.internals.of_clients import failed_to_connect, is_a, raised_in
-from effectlog._core.clients.failures import smtp_codes
+from effectlog._base.http_errors import attribute, headers_of, status_of
+from effectlog._base.internals.of_clients import failed_to_connect, is_a, name_of, raised_in, wrapped_by
+from effectlog._core.clients.failures import WRAPS_NOT_SENT, smtp_codes
 from effectlog.errors import SlowDown
 
 # --- Server errors ------------------------------------------------------------------------------------------
@@ -97,7 +97,7 @@ def is_down(error: BaseException, *, seen: int | None = None) -> bool | None:
     for cause in (link for part in _parts(error, _CHAIN) for link in _chain(part)):
         if is_a(cause, "urllib3.MaxRetryError") and "too many 4" in str(cause):
             return False  # Only its text has the status of the responses that used up the retries.
-        if is_a(cause, *_UNREACHABLE) or (isinstance(cause, OSError) and cause.errno in _NO_ROUTE):
+        if _is_unreachable(cause):
             return True
         if is_a(cause, *_SMTP_REPLIES):
             codes = set(smtp_codes(cause))  # A mail without a recipient gets no code.
@@ -107,6 +107,43 @@ def is_down(error: BaseException, *, seen: int | None = None) -> bool | None:
         if is_a(cause, "urllib.URLError", "socket.gaierror") and failed_to_connect(cause):
             return True
     return None if seen is None else seen >= _SERVER_ERROR
+
+
+def _is_unreachable(error: BaseException) -> bool:
+    return is_a(error, *_UNREACHABLE) or (isinstance(error, OSError) and error.errno in _NO_ROUTE)
+
+
+# --- A model's failures -------------------------------------------------------------------------------------
+# A wrong "yes" may bill a request in every attempt, so an error that isn't recognised is no such failure.
+
+_CLIENT_ERROR: Final = 400
+_STOPPED_WAITING: Final = (408, 504, 524)  # A gateway has given up, and the model may go on.
+_BROKEN_STREAM: Final = (
+    "openai.APIError",
+    "anthropic.APIStatusError",
+    "langchain_core.IncompleteStreamError",
+)
+"""These very classes, because their subclasses include errors about a whole answer."""
+
+
+def is_models_failure(error: BaseException) -> bool:
+    """Whether a model's provider has sent an error status, was out of reach, or has broken its stream off.
+
+    A timeout and an error after a whole answer are none, because each resend may be billed and end alike.
+    """
+    if isinstance(error, WRAPS_NOT_SENT):  # Even a timeout, if it came while connecting.
+        return True
+    layers = [error]
+    while len(layers) < _CHAIN and (inner := wrapped_by(layers[-1])) is not None:
+        layers.append(inner)
+    if statuses := [status for one in layers if (status := status_of(one) or 0) >= _CLIENT_ERROR]:
+        return statuses[0] not in _STOPPED_WAITING
+    if any("Timeout" in kind.__name__ for one in layers for kind in type(one).__mro__):
+        return False
+    return any(
+        _is_unreachable(one) or name_of(type(one)) in _BROKEN_STREAM or attribute(one, "in_stream") is True
+        for one in layers  # pydantic-ai sets ``in_stream`` for every provider.
+    )
 
 
 # --- Retry delays -------------------------------------------------------------------------------------------

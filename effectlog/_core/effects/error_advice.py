@@ -5,21 +5,30 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 from functools import partial
+from http import HTTPStatus
 
 from effectlog._base.caused_by import by_class
 from effectlog._base.error_info import describe
+from effectlog._base.http_errors import status_behind
 from effectlog._base.model import ErrorInfo
 from effectlog._base.printable import effect_command
 from effectlog._base.user_warnings import logger
+from effectlog._core.clients.http_status import answers_first_write, names_status
+from effectlog._core.decorators.spec import EffectSpec
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.error_policy import REFUSALS, Facts, Outcome
 from effectlog._core.keys import shown
 from effectlog.store.from_url import store_flag
 
-_ADVICE, _REPEATS = "final= ", "Stripe repeats this error"
+_ADVICE, _REPEATS, _STATUS = "final= ", "Stripe repeats this error", "http_status"
 """How each piece of advice begins that follows the text of a doubt's error, in brackets."""
 _AFTER_WRITE = f"{_ADVICE}doesn't name this error, and an earlier write to Stripe may have been applied"
 _NO_PROOF = f"{_ADVICE}is no proof here, because an earlier request or write may have been applied"
+_RATE_LIMIT = (
+    f"{_STATUS}(429) in not_applied= would avoid this doubt, if the effect makes only one request and its "
+    "client's retries are off"
+)
+_NOT_FIRST = f"{_STATUS} is no proof here, because the response is to a redirect, a retry or a read"
 UNBACKED = "its resend has raised a final= error, which may say nothing about the earlier request"
 
 _ANSWERS = {"applied": "--applied JSON", "absent": "--not-applied", "anew": "--not-applied --new-operation"}
@@ -47,7 +56,8 @@ def with_advice(state: CallState, error: BaseException, facts: Facts, outcome: O
     if facts.final:
         return replace(info, message=f"{info.message} ({_NO_PROOF})")
     if not isinstance(error, Exception) or not isinstance(cause, by_class(spec.final)):
-        return replace(info, message=f"{info.message} ({_AFTER_WRITE})") if facts.after_write else info
+        advice = _AFTER_WRITE if facts.after_write else _about_status(spec, error)
+        return replace(info, message=f"{info.message} ({advice})") if advice else info
     name = type(cause).__qualname__
     cure = (
         f"{_ADVICE}doesn't follow causes: if {name} proves that the destination refused the request, add "
@@ -56,6 +66,13 @@ def with_advice(state: CallState, error: BaseException, facts: Facts, outcome: O
     message = f"effect {spec.name} of run {state.attempt.run_id} is in doubt after {info.type}; {cure}"
     state.warn("wrapped-final", message, name)
     return replace(info, message=f"{info.message} ({cure})")
+
+
+def _about_status(spec: EffectSpec, error: BaseException) -> str:
+    if names_status(spec.not_applied, error):
+        return "" if answers_first_write(error) else _NOT_FIRST
+    limited = spec.by_user and status_behind(error) == HTTPStatus.TOO_MANY_REQUESTS
+    return _RATE_LIMIT if limited and answers_first_write(error) else ""
 
 
 def _with_next_step(state: CallState, info: ErrorInfo, advice: str) -> ErrorInfo:
@@ -71,7 +88,7 @@ def _with_next_step(state: CallState, info: ErrorInfo, advice: str) -> ErrorInfo
 
 def without_advice(error: ErrorInfo) -> str:
     """Return the message of an effect's error as its exception had it. The record has no field for advice."""
-    return re.split(rf" \((?:{_ADVICE}|{_REPEATS})", error.message)[0]
+    return re.split(rf" \((?:{_ADVICE}|{_REPEATS}|{_STATUS})", error.message)[0]
 
 
 def misused(state: CallState, error: BaseException) -> str:

@@ -22,6 +22,7 @@ from effectlog._base.error_info import (
     text_of,
     with_original,
 )
+from effectlog._base.http_errors import STATUS, status_behind
 from effectlog._base.model import ErrorInfo
 from effectlog._core.decorators.functions import all_names
 from effectlog.codec import Codec, encode_as
@@ -107,6 +108,8 @@ class _Writer:
         ours = (RunFailed, EffectFailed, EffectLogError, _ReplayedError)
         names = [all_names(kind)[0] for kind in kinds if kind not in ours]
         attributes = {_TEXT: text_of(error), **attributes_of(error)}
+        if (status := status_behind(error)) is not None:
+            attributes[STATUS] = status
         if not self._seen:
             attributes |= self._more
         if isinstance(error, AttributeError):  # Its ``obj`` is whatever was touched, such as the settings.

@@ -1,21 +1,26 @@
 """Decides, without I/O, what an effect's error proves. The first row that fits decides.
 
-=  =====================  ==============================================================  ==============
-.  the error is           and                                                             outcome
-=  =====================  ==============================================================  ==============
-1  known to the contract  says that the operation exists, is in flight or is another one  its verdict
-2  in ``final=``          follows a lost answer, and may not be about that request        set aside
-3  in ``final=``          follows a lost answer, without a contract that deduplicates     held, or final
-4  in ``final=``          no other values can replace it, or nothing else may be applied  final
-5  Stripe's decline       answers every open request, and isn't in ``not_applied=``       final
-6  Stripe's repeated 400  no other request is open, and nothing depends on the old key    key spent
-7  a refusal              follows no write                                                not applied
-8  Stripe's repeated 5xx                                                                  stuck in doubt
-9  anything else                                                                          in doubt
-=  =====================  ==============================================================  ==============
+==  =====================  ==============================================================  ==============
+.   the error is           and                                                             outcome
+==  =====================  ==============================================================  ==============
+1   known to the contract  says that the operation exists, is in flight or is another one  its verdict
+2   in ``final=``          follows a lost answer, and may not be about that request        set aside
+3   in ``final=``          follows a lost answer, without a contract that deduplicates     held, or final
+4   in ``final=``          no other values can replace it, or nothing else may be applied  final
+5   Stripe's decline       answers every open request, and isn't in ``not_applied=``       final
+6   Stripe's repeated 400  no other request is open, and nothing depends on the old key    key spent
+7   a refusal              follows no write                                                not applied
+8   Stripe's repeated 5xx                                                                  stuck in doubt
+9   a model's failure      no undo would follow it                                         cleared
+10  any of a model's       its run is being cancelled                                      cleared
+11  anything else                                                                          in doubt
+==  =====================  ==============================================================  ==============
 
 After a write, row 2 leaves this request in doubt too. Row 3 holds a strict task, and warns in any other.
 Row 7 takes an error in ``not_applied=``, and a refusal that the contract or Stripe's SDK recognises.
+
+Rows 9 and 10 are for an agent's request that only asks its model, so that a copy costs only money. An undo
+can't be taken back, so row 9 leaves the doubt that makes a person decide before it.
 
 Only a repeated answer is about the key. A fresh 400 may come before Stripe looks at the key, under which a
 request may have been applied that the journal lacks, as after a restored backup.
@@ -53,6 +58,8 @@ class Facts(Struct, frozen=True, kw_only=True):
     """Whether it is, or wraps, a failure to connect."""
     turned_away: bool = False
     """Whether it can arise before the destination looks for an earlier request, or while that executes."""
+    by_model: bool = False
+    """Whether a model's provider has sent an error status, was out of reach, or has broken its stream off."""
 
     # What came before it.
     alone: bool = True
@@ -67,6 +74,8 @@ class Facts(Struct, frozen=True, kw_only=True):
     """Whether the function has read the operation id, by which a ledger may go."""
     later_step: bool = False
     """Whether an earlier attempt may have applied a step that follows this effect, such as a fallback."""
+    cancelled: bool = False
+    """Whether the run is being cancelled."""
 
     # The declarations.
     deduplicates: bool = False
@@ -75,6 +84,10 @@ class Facts(Struct, frozen=True, kw_only=True):
     """Whether the task takes no guess for proof."""
     replaceable: bool = False
     """Whether the task's ``ignore=`` lets the next call bring other values for a failed request."""
+    only_asks: bool = False
+    """Whether the effect is a request to a model whose provider may call no MCP tool."""
+    would_undo: bool = False
+    """Whether the error would end the retries of a task with ``on_failure="undo"``."""
 
     @property
     def answers_all(self) -> bool:
@@ -96,12 +109,14 @@ class Outcome(Enum):
     """This request was not applied. Any doubt about an earlier one stays."""
     KEY_SPENT = auto()
     """Nothing was applied, and only a request with a new key can be."""
+    CLEARED = auto()
+    """This request counts as not applied, and so does every earlier one."""
     STUCK = auto()
     """The first request may be applied, even later, and no resend will show whether it is."""
     IN_DOUBT = auto()
 
 
-REFUSALS = (Outcome.SET_ASIDE, Outcome.NOT_APPLIED, Outcome.KEY_SPENT)
+REFUSALS = (Outcome.SET_ASIDE, Outcome.NOT_APPLIED, Outcome.KEY_SPENT, Outcome.CLEARED)
 
 
 def decide(facts: Facts) -> Outcome | Literal[Verdict.APPLIED, Verdict.IN_FLIGHT, Verdict.KEY_MISUSED]:  # noqa: PLR0911
@@ -123,6 +138,8 @@ def decide(facts: Facts) -> Outcome | Literal[Verdict.APPLIED, Verdict.IN_FLIGHT
         return Outcome.NOT_APPLIED
     if facts.repeated >= HTTPStatus.INTERNAL_SERVER_ERROR:
         return Outcome.STUCK
+    if facts.only_asks and ((facts.by_model and not facts.would_undo) or facts.cancelled):
+        return Outcome.CLEARED
     return Outcome.IN_DOUBT
 
 

@@ -42,7 +42,11 @@ ROWS = {
     "7 by Stripe": (Facts(by_stripe="refused"), Outcome.NOT_APPLIED),
     "7 not after a write": (Facts(not_applied=True, after_write=True), Outcome.IN_DOUBT),
     "8": (Facts(repeated=500), Outcome.STUCK),
-    "9": (Facts(unconnected=True), Outcome.IN_DOUBT),
+    "9": (Facts(only_asks=True, by_model=True, **RESENT), Outcome.CLEARED),
+    "9 not before an undo": (Facts(only_asks=True, by_model=True, would_undo=True), Outcome.IN_DOUBT),
+    "10": (Facts(only_asks=True, cancelled=True, would_undo=True, **RESENT), Outcome.CLEARED),
+    "10 only for a model": (Facts(cancelled=True), Outcome.IN_DOUBT),
+    "11": (Facts(unconnected=True), Outcome.IN_DOUBT),
 }
 
 
@@ -52,8 +56,9 @@ def test_each_row_of_the_table_gives_its_outcome(facts: Facts, outcome: Outcome 
 
 
 def possible_facts() -> Iterator[Facts]:
-    """Yield every combination that a call can have, without a contract's verdict."""
+    """Yield every combination that a call can have, without a contract's verdict or a model."""
     values = {one.name: (False, True) for one in fields(Facts) if one.type is bool}
+    values |= {"only_asks": (False,), "by_model": (True,), "cancelled": (True,), "would_undo": (False,)}
     values |= {"by_stripe": (None, "declined", "refused"), "repeated": (0, 400, 402, 500)}
     for combination in itertools.product(*values.values()):
         facts = Facts(**dict(zip(values, combination, strict=True)))

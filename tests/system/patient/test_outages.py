@@ -7,11 +7,12 @@ from support.down_provider import Provider
 from support.moved_time import HOUR, MINUTE
 
 from effectlog import Applied, Destination, NotApplied, durable_task, effect, operation_id
-from effectlog.clients.failures import NOT_SENT
+from effectlog.clients.failures import NOT_SENT, http_status
 from effectlog.destinations import IDEMPOTENT
 
 LENGTHS = {"1min": MINUTE, "10min": 10 * MINUTE, "2h": 2 * HOUR, "20h": 20 * HOUR}
-KINDS = ("key", "idempotent", "look-up", "resend", "hold")
+KINDS = ("key", "idempotent", "look-up", "resend", "hold", "limited-resend", "limited-hold")
+LIMITED = NOT_SENT, http_status(429)
 STEP = 10
 SOON = 5.5 * MINUTE + 3 * STEP
 """The longest pause with its jitter, and the test's steps of the clock."""
@@ -22,7 +23,7 @@ def task_for(provider: Provider):
         return Applied(1) if provider.call("GET", "look-up") else NotApplied()
 
     def declared(kind: str, method: str = "POST", **options):
-        @effect(key=kind, name=kind, not_applied=NOT_SENT, **options)
+        @effect(key=kind, name=kind, **{"not_applied": NOT_SENT} | options)
         def send() -> int:
             return provider.call(method, kind, operation_id() if kind == "key" else None)
 
@@ -34,6 +35,8 @@ def task_for(provider: Provider):
         "look-up": declared("look-up", in_doubt=find),
         "resend": declared("resend", in_doubt="resend"),
         "hold": declared("hold", in_doubt="hold"),
+        "limited-resend": declared("limited-resend", in_doubt="resend", not_applied=LIMITED),
+        "limited-hold": declared("limited-hold", in_doubt="hold", not_applied=LIMITED),
     }
 
     @durable_task(name="job", retry="patient")
@@ -55,9 +58,11 @@ def expected(kind: str, outage: str, length: int) -> tuple[str, int]:
 
 
 @pytest.mark.slow
-@pytest.mark.gate_runs("*-1min", "*-10min", "sqlite-*-2h", "postgres-timeouts-2h", "sqlite-503-20h")
+@pytest.mark.gate_runs(
+    "*-1min", "*-10min", "sqlite-*-2h", "postgres-timeouts-2h", "postgres-429-2h", "sqlite-503-20h"
+)
 @pytest.mark.parametrize("length", LENGTHS)
-@pytest.mark.parametrize("outage", ["refused", "503", "timeouts"])
+@pytest.mark.parametrize("outage", ["refused", "429", "503", "timeouts"])
 async def test_each_kind_of_effect_ends_as_its_rule_says(log, clock, provider, outage, length):
     job, seconds = task_for(provider), LENGTHS[length]
     provider.go_down(outage, seconds)
@@ -69,15 +74,16 @@ async def test_each_kind_of_effect_ends_as_its_rule_says(log, clock, provider, o
         late = record.finished_at.timestamp() - provider.up_at if record.finished_at else 0.0
         counts = f"{len(requests)} arrived, {provider.applied[kind]} applied"
         print(f"{outage} {length} {kind}: {record.state}, {counts}, {late / 60:.1f} min late")
-        assert (record.state, provider.applied[kind]) == expected(kind, outage, seconds), kind
+        rule = kind if outage == "429" else kind.removeprefix("limited-")
+        assert (record.state, provider.applied[kind]) == expected(rule, outage, seconds), kind
         if outage == "refused":
             assert len(requests) == 1, kind
-        elif kind == "resend":
+        elif rule == "resend":
             waits = [at - requests[0] for at in requests[1:]]
             assert len(waits) == (2 if seconds < 2 * MINUTE else 3)
             for wait, due in zip(waits, (0, 2 * MINUTE, HOUR), strict=False):
                 assert due - 1 <= wait <= due + min(due + 3 * STEP, SOON)
             continue
-        elif kind in ("hold", "look-up"):
-            assert len(requests) == 1 + (kind == "look-up" and outage == "503"), kind
+        elif rule in ("hold", "look-up"):
+            assert len(requests) == 1 + (kind == "look-up" and outage.isdigit()), kind
         assert late <= SOON, kind

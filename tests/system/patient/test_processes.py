@@ -78,6 +78,23 @@ async def test_a_kill_in_each_request_counts_as_no_answer(log, clock, provider, 
     assert provider.applied == {"mail": 4}
 
 
+async def test_a_declared_429_costs_no_copy_and_ends_no_doubt_of_a_kill(log, clock, provider, workers):
+    provider.go_down("killed", HOUR)
+    run = await log.enqueue(declared("limited"))
+    process = workers.start()
+    await eventually(lambda: provider.requests["mail"])
+    kill(process.pid)
+    provider.go_down("429", 2 * HOUR)
+    process = workers.start()
+    await clock.work(log, HOUR, step=20 * MINUTE)
+    assert (await run.record()).effects[0].in_doubt
+    kill(process.pid)
+    workers.start()
+    await clock.work(log, step=20 * MINUTE)
+    assert ((await run.record()).state, provider.applied) == ("succeeded", {"mail": 2})
+    assert len(provider.requests["mail"]) > 6
+
+
 @pytest.mark.gate_runs("sqlite")
 async def test_a_kill_in_the_last_copy_holds_an_inner_run_that_a_plain_call_has_made(
     log, clock, provider, workers
