@@ -37,7 +37,7 @@ from benchmarks.failure_window.server import server
 from benchmarks.filled import NUMBERS
 from benchmarks.throughput.place import Place
 from effectlog import Destination, EffectLog, Retry, durable_task, effect, operation_id
-from effectlog.clients.failures import NOT_SENT
+from effectlog.clients.failures import NOT_SENT, http_status
 from effectlog.store.sqlite import SqliteStore
 from effectlog.testing import MovableClock
 
@@ -46,7 +46,7 @@ LENGTHS = {"10 min": 10 * MINUTE, "2 h": 2 * HOUR, "20 h": 20 * HOUR}
 OUTAGES = {
     **{
         f"{fault}, {name}": (fault, LENGTHS[name])
-        for fault in ("refused", "503", "timeouts")
+        for fault in ("refused", "429", "declared 429", "503", "timeouts")
         for name in LENGTHS
     },
     "a bug after sending": ("bug", 2 * DAY),
@@ -83,8 +83,8 @@ class Provider:
                 closed.bind(("127.0.0.1", 0))  # It never listens.
                 session.trust_env = False  # A proxy would accept the connection.
                 session.post(f"http://127.0.0.1:{closed.getsockname()[1]}/receipts", timeout=10)
-        if fault == "503":
-            (response := requests.Response()).status_code = 503
+        if fault in ("429", "declared 429", "503"):
+            (response := requests.Response()).status_code = int(fault[-3:])
             response.raise_for_status()
         self.applied.add(key or uuid4().hex)
         if fault == "timeouts":
@@ -110,8 +110,9 @@ async def outage(
     """
     clock = MovableClock()
     providers = [Provider(clock, fault, clock.wall() + length) for length in lengths]
+    not_applied = (NOT_SENT, http_status(429)) if fault == "declared 429" else (NOT_SENT,)
 
-    @effect(key="receipt", not_applied=NOT_SENT, **EFFECTS[kind])
+    @effect(key="receipt", not_applied=not_applied, **EFFECTS[kind])
     def send(number: int) -> None:
         providers[number].send(operation_id() if kind == "key" else None)
 

@@ -13,13 +13,18 @@ from benchmarks.throughput.place import Place
 
 def test_the_comparison_counts_copies_without_dbos(monkeypatch, capsys) -> None:
     monkeypatch.setitem(sys.modules, "dbos", None)
-    comparison(["refused, 10 min", "503, 10 min", "timeouts, 10 min"], spread=[0.01])
+    comparison(
+        ["refused, 10 min", "429, 10 min", "declared 429, 10 min", "503, 10 min", "timeouts, 10 min"],
+        spread=[0.01],
+    )
     lines = capsys.readouterr().out.splitlines()
     assert "dbos is missing" in lines[1]
-    assert lines[-5:] == [
+    assert lines[-7:] == [
         "| outage | patient, key | patient, resend |",
         "|---|---|---|",
         "| refused, 10 min | 0 (1) | 0 (1) |",
+        "| 429, 10 min | 0 (1) | 2 (1) |",
+        "| declared 429, 10 min | 0 (1) | 0 (1) |",
         "| 503, 10 min | 0 (1) | 2 (1) |",
         "| timeouts, 10 min | 0 (1) | 2 (3) |",
     ]
