@@ -24,7 +24,7 @@ def charge_card(order: str, cents: int) -> str:
     return f"ch_{order}"
 
 
-@effect(key="receipt", in_doubt="hold", not_applied=NOT_SENT)  # New.
+@effect(key="receipt", in_doubt="resend", not_applied=NOT_SENT)  # New.
 def send_receipt(charge_id: str) -> None:
     request(f"mail a receipt for {charge_id}")
 

@@ -19,17 +19,20 @@ ORDER = {"cents": 1999, "card": "visa"}
 
 
 @pytest.mark.parametrize("seconds", [OUTAGE, 9 * OUTAGE])
-def test_fastapis_order_is_finished_after_an_outage_without_another_click(scene: Scene, seconds: int) -> None:
+@pytest.mark.parametrize("outage", ["refused", "429", "503", "timeouts"])
+def test_fastapis_order_is_finished_after_an_outage_without_another_click(
+    scene: Scene, outage: str, seconds: int
+) -> None:
     page = read_page("guides/fastapi.md")
     files = saved_files(page)
     stand_ins = {
-        'print("charged", cents, flush=True)': 'send("POST", "charge")',
+        'print("charged", cents, "with", headers, flush=True)': 'send("POST", "charge", headers["Idempotency-Key"])',
         'print("receipt for", charge_id, flush=True)': 'send("POST", "receipt")',
     }
     scene.load("tasks", files["tasks.py"], stand_ins)
     (with_worker,) = re.findall(r"`(async with log, .*?:)`", page)
     web = scene.load("web", files["web.py"], {"async with log:": with_worker})
-    scene.provider.go_down("refused", seconds)
+    scene.provider.go_down(outage, seconds)
     with TestClient(web.app) as client:
         assert client.post("/orders/A-42?cents=1999").status_code == 202
         scene.let_workers_finish()
@@ -37,10 +40,11 @@ def test_fastapis_order_is_finished_after_an_outage_without_another_click(scene:
     assert scene.provider.applied == {"charge": 1, "receipt": 1}
 
 
-def test_flasks_mail_is_sent_after_an_outage_without_another_click(scene: Scene) -> None:
+@pytest.mark.parametrize("outage", ["refused", "503"])
+def test_flasks_mail_is_sent_after_an_outage_without_another_click(scene: Scene, outage: str) -> None:
     code = saved_files(read_page("guides/flask.md"))["shop.py"]
     shop = scene.load("shop", code, {"print(mail, flush=True)": 'send("POST", "mail")'})
-    scene.provider.go_down("refused", OUTAGE)
+    scene.provider.go_down(outage, OUTAGE)
     assert shop.app.test_client().post("/users/ann").status_code == 202
     with shop.log.sync.worker():
         scene.let_workers_finish()
