@@ -127,6 +127,17 @@ async def test_only_what_may_be_billed_leaves_a_doubt(kind, log, clock, server, 
 
 
 @on_sqlite
+@pytest.mark.parametrize("event", ["failed", "error"])
+@pytest.mark.parametrize("code", ["server_error", "rate_limit_exceeded"])
+async def test_an_error_event_of_the_responses_api_leaves_no_doubt(log, clock, server, event, code):
+    model = sdk_model("langchain", "openai", server, stream=True).model
+    model.use_responses_api = True
+    server.go_down(f"{event} {code}")
+    record = await worked(log, clock, agent_of("langchain", model), Retry(max_attempts=1))
+    assert (code in record.error.message, of_model(record).in_doubt) == (True, False)
+
+
+@on_sqlite
 async def test_a_bug_in_a_streams_handler_is_billed_twelve_times(log, clock, server):
     async def handler(context, events):
         async for _ in events:
@@ -277,6 +288,45 @@ async def test_a_fallback_agent_refunds_once(kind, log, clock, server, providers
     providers.down("mail")
     record = await worked(log, clock, body, Retry(delay=0))
     assert (record.result, providers.applied) == ("done", ["refund", "mail"])
+
+
+@on_sqlite
+@allows("not-called", "caught-doubt")
+async def test_a_fallback_agent_that_gets_no_answer_replaces_nothing(kind, log, clock, server):
+    with model_server(clock.wall) as other:
+        first, second = asking(kind, server), asking(kind, other, name="second")
+
+        async def body():
+            try:
+                return await first()
+            except Exception:
+                return await second()
+
+        server.next = ["529"]
+        other.go_down("504")
+        assert ((await worked(log, clock, body)).result, len(other.requests)) == ("done", 1)
+
+
+@on_sqlite
+async def test_the_next_call_of_a_task_with_ignore_asks_again_for_a_loops_failed_item(kind, log, server):
+    ask = agent_of(kind, sdk_model(kind, "openai", server).model)
+
+    @durable_task(name="loop", key="loop", ignore="session")
+    async def loop(session: object) -> None:
+        failed = []
+        for prompt in "ab":
+            try:
+                await ask(prompt)
+            except Exception:
+                failed.append(prompt)
+        if failed:
+            raise LookupError(failed)
+
+    server.next = ["529"]
+    with pytest.raises(LookupError):
+        await loop(None)
+    await loop(None)
+    assert len(server.requests) == 3
 
 
 @on_sqlite

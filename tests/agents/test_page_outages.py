@@ -59,10 +59,14 @@ def test_a_ticket_is_answered_after_two_hours_without_its_model(scene, helpdesk,
 
 @pytest.mark.parametrize("mistake", ["usage limit", "invalid output"])
 def test_an_error_that_each_attempt_would_replay_fails_the_run_at_once(scene, mistake):
-    pytest.importorskip("pydantic_ai")
+    pytest.importorskip("pydantic_ai", None if mistake == "usage limit" else "2.82")
     edits = {
         "usage limit": {"run(question)": "run(question, usage_limits=UsageLimits(request_limit=1))"},
-        "invalid output": {"@agent.tool_plain": "agent.output_validator(refuse)\n@agent.tool_plain"},
+        "invalid output": {
+            "@agent.tool_plain": "agent.output_validator(refuse)\n@agent.tool_plain",
+            "=UsageLimitExceeded": "=(UsageLimitExceeded, OutputRetriesExceeded, ToolRetriesExceeded)",
+            "import Agent, ": "import Agent, OutputRetriesExceeded, ToolRetriesExceeded, ",
+        },
     }
     more = "\nfrom pydantic_ai import ModelRetry, UsageLimits\ndef refuse(output): raise ModelRetry('no')\n"
     code = program("effectlog.agents.pydantic_ai")

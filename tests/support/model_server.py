@@ -92,6 +92,12 @@ class _Handler(BaseHTTPRequestHandler):
         if "count_tokens" in self.path:
             self._send(200, '{"input_tokens": 1}')
             return
+        if self.path.endswith("/responses"):  # Only as far as its error events.
+            error = {"code": trouble.partition(" ")[2], "message": "no"}
+            failed = {"type": "response.failed", "response": {"id": "1", "output": [], "error": error}}
+            event = failed if trouble.startswith("failed") else {"type": "error", **error}
+            self._send(200, f"event: {event['type']}\ndata: {json.dumps(event)}\n\n", "text/event-stream")
+            return
         tools = [name for one in asked.get("tools", ()) if (name := one.get("function", one).get("name"))]
         tool = tools[0] if tools and "call_1" not in json.dumps(asked["messages"]) else None
         whole, events = (_by_anthropic if "/messages" in self.path else _by_openai)(tool)

@@ -124,6 +124,8 @@ _BROKEN_STREAM: Final = (
     "langchain_core.IncompleteStreamError",
 )
 """These very classes, because their subclasses include errors about a whole answer."""
+_READS_RESPONSES_EVENT: Final = "_convert_responses_chunk_to_generation_chunk"
+"""Raises an error event of OpenAI's Responses API, mostly as a plain ValueError."""
 
 
 def is_models_failure(error: BaseException) -> bool:
@@ -140,6 +142,8 @@ def is_models_failure(error: BaseException) -> bool:
         return statuses[0] not in _STOPPED_WAITING
     if any("Timeout" in kind.__name__ for one in layers for kind in type(one).__mro__):
         return False
+    if isinstance(error, ValueError) and raised_in(error, "langchain_openai", _READS_RESPONSES_EVENT):
+        return type(error).__name__ in ("ValueError", "OpenAIResponsesServerError")
     return any(
         _is_unreachable(one) or name_of(type(one)) in _BROKEN_STREAM or attribute(one, "in_stream") is True
         for one in layers  # pydantic-ai sets ``in_stream`` for every provider.

@@ -29,7 +29,7 @@ resend is non-determinism, which ``divergence.py`` reports. The same holds for r
 
 4. All refused effects are sent again if the task raises an error of its own, or one that it has saved until
 after another step. That suits a loop, but after a fallback a mere bug can pay twice. A task that has
-``ignore=`` without ``on_divergence="hold"`` replays them instead::
+``ignore=`` without ``on_divergence="hold"`` replays them instead, except a model's::
 
     sent = [attempt_to("a", Refused), attempt_to("b"), attempt_to("c", Refused)]
     if not all(sent):
@@ -82,6 +82,8 @@ class Failure(NamedTuple):
     """A hash of the line of the call and of its callers. The items of one loop share it."""
     handled: bool = False
     """Whether the attempt has ended with another error, which was raised in this one's handler."""
+    of_model: bool = False
+    """Whether it is a model request's. Non-determinism doesn't stop such a resend."""
 
 
 class LaterStep(NamedTuple):
@@ -123,10 +125,11 @@ def decide(
     key_at = {last.at: last.key for last in ending}
     named = set(key_at.values())
     # Rule 4.
-    wants_all = not stops and (not ending or any(_was_kept(last, steps) for last in ending))
+    wants_all = not ending or any(_was_kept(last, steps) for last in ending)
     resend, left_new = [], False
     for refusal in refusals:
-        if refusal.key in named or wants_all or not _may_be_replaced(refusal, steps, key_at):
+        wanted = refusal.key in named or (wants_all and (refusal.of_model or not stops))
+        if wanted or not _may_be_replaced(refusal, steps, key_at):
             resend.append(refusal.key)
         else:
             left_new |= not refusal.replayed
