@@ -38,9 +38,9 @@ def put() -> int:
 
 if hasattr(failures, "http_status"):
 
-    @durable_task(name="limited", retry=PATIENT)
+    @durable_task(name="busy", retry=PATIENT)
     @effect(key="mail", in_doubt="resend", not_applied=failures.http_status(429))
-    def limited() -> int:
+    def busy() -> int:
         return call(int(PORT), "POST", "mail")
 
 

@@ -63,7 +63,9 @@ DIFFERENT = {
     THIRD: SINCE_THIRD | SINCE_BOTH | HINTS | {"test_so_is_one_of_an_effect_a_call_and_a_retry": _HINT},
     SIXTH: HINTS | {"test_a_foreign_keyword_of_an_effect_a_call_or_a_retry_is_refused": _HINT},
     SEVENTH: {},
-    EIGHTH: {},
+    EIGHTH: {
+        "test_a_model_that_is_down_is_asked_for_the_last_time_after_an_hour": "a model's 503 is no copy now",
+    },
 }
 """For each released build, the tests of what differs on purpose today, and why."""
 STEADIED = {
