@@ -92,6 +92,7 @@ LISTED_SKIPS = {
     "could not import 'effectlog.agents.pydantic_ai'": "langchain:*",
     "could not import 'mcp": "*:*",
     "could not import 'pydantic_ai.durable_exec.conformance'": "pydantic-ai:oldest",  # It came later.
+    "module 'pydantic_ai' has __version__": "pydantic-ai:oldest",
     "MCP needs `": "pydantic-ai:newest",
 }
 """How the reason of a skip begins: the lanes that allow it. In a lane, any other skip fails."""
