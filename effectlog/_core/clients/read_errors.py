@@ -131,7 +131,7 @@ _READS_RESPONSES_EVENT: Final = "_convert_responses_chunk_to_generation_chunk"
 def is_models_failure(error: BaseException) -> bool:
     """Whether a model's provider has sent an error status, was out of reach, or has broken its stream off.
 
-    A timeout and an error after a whole answer are none, because each resend may be billed and end alike.
+    A timeout doesn't count, nor does an error after a whole answer. The provider may bill each such request.
     """
     if isinstance(error, WRAPS_NOT_SENT):  # Even a timeout, if it came while connecting.
         return True

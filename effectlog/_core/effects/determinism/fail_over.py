@@ -202,8 +202,6 @@ class CaughtErrors:
         """The encoded refusals that no step has followed yet."""
         self._first: dict[str, Failure] = {}
         self._steps: list[LaterStep] = []
-        self._unanswered: set[str] = set()
-        """The model requests that have raised an error. Even if one was billed, it has replaced nothing."""
         self._raised: WeakValueDictionary[int, _Raised] = WeakValueDictionary()
         """By the error's id."""
         self._latest: _Raised | None = None
@@ -262,8 +260,6 @@ class CaughtErrors:
             in_body = self._attempt.body.is_main_caller
             failure = Failure(next(self._numbers), key, in_body, mark is not None, site=users_site())
             self._first.setdefault(key, failure._replace(of_model=call.spec.only_asks))
-            if call.spec.only_asks:
-                self._unanswered.add(key)
             if mark is None and _is_reached_and_open(call):
                 self._unfollowed[failure.at] = key
                 if (task := running_task()) is not None:
@@ -365,7 +361,9 @@ class CaughtErrors:
         """Apply ``fail_over_rule.py`` to the attempt's error, and record which effects are sent again."""
         attempt = self._attempt
         applied = {key for key, effect in attempt.journal.items() if effect.state is not EffectState.FAILED}
-        applied -= {key for key in applied & self._unanswered if attempt.journal[key].unsettled}
+        # A model request without an answer has replaced nothing, even if it was billed.
+        of_models = {key for key, first in self._first.items() if first.of_model}
+        applied -= {key for key in applied & of_models if attempt.journal[key].unsettled}
         # The latest attempt that has taken a step which this one didn't reach. A run or a signal counts too.
         further = max(
             [attempt.journal[key].attempt for key in applied - attempt.calls.called]
