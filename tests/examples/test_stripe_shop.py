@@ -387,6 +387,8 @@ def test_a_kill_in_a_request_or_its_lost_answer_changes_no_count(shop: Shop, nam
     start, network = prepare(shop, job), network_of(shop, request)
     network.spoil(request, fault)
     start()
+    if job == "two tabs":  # The order's run goes on beside the refund, and a kill in its mail costs a copy.
+        eventually_sync(lambda: shop.state() == "paid")
     if fault != "lost":
         shop.restart_inside(network)
     charged, *rest = ENDS[job]
