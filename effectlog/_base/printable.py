@@ -114,7 +114,7 @@ NEXT_CALL = "waits for the next call with its key"
 
 def sentences(*parts: str) -> str:
     """Join the parts that aren't empty. An error's own text may end with a full stop or a colon."""
-    *first, last = filter(None, parts)
+    *first, last = [*filter(None, parts)] or [""]
     return "".join(f"{part.rstrip().rstrip('.:')}. " for part in first) + last
 
 

@@ -384,8 +384,11 @@ IDEMPOTENT: Final[Destination] = Idempotent(
 )
 """For an effect that does no more when it is repeated, such as a PUT or a read. It needs no key.
 
-effectlog can't check that claim, and resends the effect at any time. For a provider's rate limit or pause,
-give the contract a name of its own: ``IDEMPOTENT.replace(name="crm", rate=Rate(10, per=1))``.
+effectlog can't check that claim, and resends the effect at any time. So a PUT can overwrite a newer value.
+To avoid that, read the current value inside the effect, in a task with ``concurrency_key=`` and no ``key=``.
+
+For a provider's rate limit or pause, give the contract a name of its own:
+``IDEMPOTENT.replace(name="crm", rate=Rate(10, per=1))``.
 """
 
 _BY_NAME: Final = {contract.name: contract for contract in (*ALL, IDEMPOTENT)}

@@ -21,7 +21,15 @@ from effectlog.store.protocol import (
 from effectlog.store.rows import EffectRow, MarkRow, Place, StoredDoubt, StoredRun, StoredSummary
 from effectlog.store.working_set import MarkId
 
-_OF_SQL_STORES = ("count_failing", "get_with_marks", "get_without_values", "key_in_outage", "with_children")
+_OF_SQL_STORES = (
+    "ahead_in_line",
+    "count_failing",
+    "get_with_marks",
+    "get_without_values",
+    "key_in_outage",
+    "oldest_lines",
+    "with_children",
+)
 """The reads that have no protocol, because their form is no promise to other stores."""
 
 
@@ -107,6 +115,12 @@ class OptionalReads:
     async def key_in_outage(self, run_id: str, since: float) -> tuple[bool, bool]:
         return True, False  # So every run waits for the pause.
 
+    async def ahead_in_line(self, run_id: str, aliases: Sequence[str]) -> tuple[str, str] | None:
+        raise _has_no_lines(self.store, f"run {run_id}")
+
+    async def oldest_lines(self, most: int) -> dict[str, int]:
+        return {}
+
     async def next_lapse(self) -> float | None:
         return None
 
@@ -155,11 +169,20 @@ def check_pauses(store: Store, option: str, name: str) -> None:
 
 def check_orders(store: Store, task: str, options: Sequence[str]) -> None:
     """Raise ConfigurationError if the store's claims would ignore these options of a task."""
+    if "ordered=True" in options and not hasattr(store, "ahead_in_line"):
+        raise _has_no_lines(store, f"task {task}")
     if options and not getattr(store, "orders_work", False):
         raise ConfigurationError(
             f"{store.name} can't honour {' and '.join(options)} of task {task}. Declare the task without "
             "that, or give the store the capability OrdersWork (see 'Write a store')"
         )
+
+
+def _has_no_lines(store: Store, whose: str) -> ConfigurationError:
+    return ConfigurationError(
+        f"{store.name} can't find the older runs of a key, so it can't honour ordered=True of {whose}. "
+        "Use SQLite or PostgreSQL, or declare the task without that"
+    )
 
 
 def key_keeper(store: Store, feature: str) -> KeepsKeys:

@@ -12,7 +12,7 @@ from itertools import takewhile
 from msgspec import Struct, field, json
 from msgspec.structs import replace
 
-from effectlog._base.model import AttemptOutcome, EffectState, ErrorInfo, MarkKind, Policy, RunState
+from effectlog._base.model import IN_LINE, AttemptOutcome, EffectState, ErrorInfo, MarkKind, Policy, RunState
 from effectlog.errors import ConfigurationError
 
 
@@ -56,6 +56,14 @@ class RunRow(Struct):
     def waits_for_doubt(self) -> bool:
         """Whether the run is parked until an effect in doubt is looked up again or resolved externally."""
         return self.waiting is not None and self.waiting.kind is MarkKind.DOUBT
+
+    @property
+    def waits_in_line(self) -> bool:
+        """Whether the run is parked until the older runs with its concurrency key have ended."""
+        return self.waiting is not None and (self.waiting.kind, self.waiting.key) == (
+            MarkKind.RESULT,
+            IN_LINE,
+        )
 
     def due_in(self, now: float) -> float:
         """Return the seconds until the run is due, or 0 if it is due already.

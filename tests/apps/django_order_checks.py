@@ -1,20 +1,23 @@
 """Tasks with priorities and queues, and their tests: ``manage.py test shop.order_checks``."""
 
 import warnings
+from datetime import timedelta
 from importlib import import_module
 
 from django.core import mail
 from django.db.models import IntegerChoices, TextChoices
 from django.test import TestCase
+from django.utils import timezone
 from shop.tasks import task
 
-from effectlog import EffectLogWarning
+from effectlog import ConfigurationError, EffectLogWarning
 from effectlog._core.context import attempt_or_none
 from effectlog.django.mail import EmailBackend
 from effectlog.django.testing import run_tasks, temporary_log
 
 errors = import_module(task.__module__.replace("base", "exceptions"))
 Level, Queue = IntegerChoices("Level", "HIGH"), TextChoices("Queue", "mail")
+tried = []
 
 
 @task
@@ -39,6 +42,13 @@ def invoice(tenant):
     return newsletter.call("invoice")
 
 
+@task(backend="chats")
+def answer(chat, text):
+    tried.append(text)
+    if text == "first" and tried.count(text) == 1:
+        raise ConnectionError
+
+
 class OrderTest(TestCase):
     def setUp(self):
         self.enterContext(temporary_log())
@@ -57,6 +67,19 @@ class OrderTest(TestCase):
         subjects = [one.subject for one in mail.outbox]
         assert subjects[:6] == ["invoice", "reset", *["news"] * 4], subjects
         assert "b" in subjects[6:9], subjects
+
+    def test_a_backend_of_its_own_keeps_the_order_of_each_first_argument(self):
+        answer.enqueue("ann", "first")
+        answer.enqueue("ann", "second")
+        answer.using(backend="plain").enqueue("ann", "third")
+        answer.enqueue("bob", "other")
+        run_tasks()
+        assert tried[-3:] == ["first", "second", "third"], tried
+        assert sorted(tried[:-3]) == ["first", "other"], tried
+
+    def test_an_ordered_task_takes_no_run_after(self):
+        later = answer.using(run_after=timezone.now() + timedelta(hours=1))
+        self.assertRaisesRegex(ConfigurationError, "Delay another task", later.enqueue, "ann", "later")  # noqa: PT027
 
     def test_only_another_priority_is_refused(self):
         reset.using(priority=1)

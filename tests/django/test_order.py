@@ -24,12 +24,13 @@ def shop(project: Project) -> Project:
         "patient": BACKEND,  # The guide's task names it.
         "urgent": {**BACKEND, "OPTIONS": {"priority": 9}},
         "tenants": {**BACKEND, "QUEUES": [], "OPTIONS": TENANTS},
+        "chats": {**BACKEND, "OPTIONS": {"concurrency_key": "{args[0]}", "ordered": True}},
     }
     return project
 
 
 def test_declarations_options_and_aliases(shop: Project) -> None:
-    assert "Ran 4 tests" in shop.run("manage.py", "test", "shop.order_checks", "--shuffle")
+    assert "Ran 6 tests" in shop.run("manage.py", "test", "shop.order_checks", "--shuffle")
 
 
 def test_the_worker_serves_the_named_queues(shop: Project) -> None:

@@ -1157,6 +1157,41 @@ SELECT EXISTS (
 FROM {schema}.runs AS own JOIN {schema}.attempts AS claim ON claim.run_id = own.id AND claim.number = own.attempt
 WHERE own.id = $1::text;
 
+-- include: of_own_key
+-- With = and statistics that know few keys, the server would walk all runs by seq instead of the key's index.
+concurrency_key BETWEEN own.concurrency_key AND own.concurrency_key
+
+-- name: ahead_in_line
+-- Runs that are parked in line share one due time, so two seeks find the ends of any number of them.
+SELECT own.id, (SELECT id FROM {schema}.runs WHERE seq = front), (SELECT id FROM {schema}.runs WHERE seq = last)
+FROM {schema}.runs AS own CROSS JOIN LATERAL (
+    SELECT pg_catalog.min(r.seq) AS front, pg_catalog.max(r.seq) AS last
+    FROM pg_catalog.unnest($2::text[] || own.task) AS wanted(task) CROSS JOIN LATERAL (
+        (SELECT seq FROM {schema}.runs WHERE {awaits_claim} AND {of_own_key} AND due_at >= $3::float8
+         ORDER BY concurrency_key, due_at, seq LIMIT 1)
+        UNION ALL
+        (SELECT seq FROM {schema}.runs WHERE {awaits_claim} AND {of_own_key}
+         AND (concurrency_key, due_at, seq) < (own.concurrency_key, $3::float8, own.seq)
+         ORDER BY concurrency_key DESC, due_at DESC, seq DESC LIMIT 1)
+        UNION ALL
+        (SELECT seq FROM {schema}.runs WHERE {awaits_claim} AND {of_own_key} AND due_at < $3::float8
+         AND seq < own.seq ORDER BY concurrency_key OFFSET 0)
+        UNION ALL
+        (SELECT seq FROM {schema}.runs WHERE state = 'running' AND task = wanted.task AND {of_own_key}
+         ORDER BY concurrency_key OFFSET 0)
+    ) AS r WHERE r.seq < own.seq
+) AS ahead
+WHERE own.id = ANY($1::text[]) AND front IS NOT NULL;
+
+-- name: oldest_lines
+-- Returns one run of each line. It begins with the waits, so that sleeping runs cost nothing.
+SELECT pg_catalog.max(r.id), pg_catalog.count(*)
+FROM (SELECT DISTINCT run_id FROM {schema}.waits) AS w CROSS JOIN LATERAL (
+    SELECT id, seq, task, concurrency_key, waiting FROM {schema}.runs WHERE id = w.run_id OFFSET 0
+) AS r
+WHERE pg_catalog.json_extract_path_text(r.waiting::pg_catalog.json, 'key') = $1::text
+GROUP BY r.task, r.concurrency_key ORDER BY pg_catalog.min(r.seq) LIMIT $2::bigint;
+
 -- name: read_limits
 SELECT {limit_columns} FROM {schema}.limits ORDER BY name COLLATE pg_catalog."C";
 

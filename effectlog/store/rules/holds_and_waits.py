@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from effectlog._base.model import UNFIT_SIGNAL, AttemptOutcome, MarkKind, Policy, RunState
+from effectlog._base.model import IN_LINE, UNFIT_SIGNAL, AttemptOutcome, MarkKind, Policy, RunState
 from effectlog._base.stored_phrases import ABOUT_SIGNAL
 from effectlog.store import commands as c
 from effectlog.store.rows import EffectRow, MarkRow, RunRow, WaitRow
@@ -123,8 +123,13 @@ def _needs_decision(working_set: WorkingSet, run_id: str) -> bool:
 
 
 def _resumes_soon(working_set: WorkingSet, run_id: str, wait: c.Wait | None) -> bool:
-    """Whether the run waits for a rate limit or a look-up, and none of its effects needs an operator."""
-    if wait is None or wait.kind not in (MarkKind.RATE, MarkKind.DOUBT):
+    """Whether the run waits for a rate limit, a look-up or its turn, and no effect needs an operator."""
+    if wait is None:
+        return False
+    if wait.kind not in (MarkKind.RATE, MarkKind.DOUBT) and (wait.kind, wait.key) != (
+        MarkKind.RESULT,
+        IN_LINE,
+    ):
         return False
     return all(effect.policy is not Policy.HOLD for effect in working_set.unsettled(run_id))
 

@@ -9,7 +9,15 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from effectlog._base.model import FAILING_AFTER, MOST_FAILING, NEEDS_CALL, Failing, MarkKind, RunState
+from effectlog._base.model import (
+    FAILING_AFTER,
+    IN_LINE,
+    MOST_FAILING,
+    NEEDS_CALL,
+    Failing,
+    MarkKind,
+    RunState,
+)
 from effectlog.clock import Clock
 from effectlog.store.commands import Subscription
 from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, RunOutline, WorkerRow
@@ -24,6 +32,7 @@ from effectlog.store.rows import (
     StoredRun,
     StoredSummary,
 )
+from effectlog.store.rules.holds_and_waits import FOREVER
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.row_mapping import limit_from, schedule_from, task_from
 from effectlog.store.sql.statements import Fetch, count_runs, find_runs
@@ -224,6 +233,20 @@ class SqlReads:
         rows = await self._rows("key_in_outage", run_id=run_id, since=since)
         return any(row[0] for row in rows), any(row[1] for row in rows)
 
+    async def ahead_in_line(self, run_id: str, aliases: Sequence[str]) -> tuple[str, str] | None:
+        """Return the oldest and the newest of the unfinished runs before this one with its task and key."""
+        return (await _ahead(self._rows, [run_id], aliases)).get(run_id)
+
+    async def oldest_lines(self, most: int) -> dict[str, int]:
+        """Map the front run of each of the oldest lines to the number of runs that are parked behind it."""
+
+        async def read(fetch: Fetch) -> dict[str, int]:
+            lines = dict(await fetch("oldest_lines", key=IN_LINE, most=most))
+            ahead = await _ahead(fetch, list(lines)) if lines else {}
+            return {ahead[one][0]: count for one, count in lines.items() if one in ahead}
+
+        return await self._snapshot(read)
+
     async def workers(self) -> list[WorkerRow]:
         rows = await self._rows("load_workers")
         return [replace(WorkerRow(*row), tasks=self._names_from(row[-1])) for row in rows]
@@ -311,4 +334,13 @@ async def _with_awaited(fetch: Fetch, runs: list[R]) -> list[R]:
     if waiting:
         for run_id, rows in groupby(await fetch("load_waits", list(waiting)), itemgetter(0)):
             waiting[run_id].awaited = tuple(row[1] for row in rows)
+    # The run just before it wakes a run in line. But readers get the front, which is what it depends on.
+    if in_line := [run_id for run_id, run in waiting.items() if run.row.waits_in_line]:
+        for run_id, (front, _) in (await _ahead(fetch, in_line)).items():
+            waiting[run_id].awaited = (front,)
     return runs
+
+
+async def _ahead(fetch: Fetch, run_ids: list[str], aliases: Sequence[str] = ()) -> dict[str, tuple[str, str]]:
+    rows = await fetch("ahead_in_line", run_ids=run_ids, aliases=list(aliases), forever=FOREVER)
+    return {run_id: (front, last) for run_id, front, last in rows}

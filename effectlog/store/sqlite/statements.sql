@@ -573,6 +573,34 @@ SELECT (
 FROM effectlog_runs AS own JOIN effectlog_attempts AS claim ON claim.run_id = own.id AND claim.number = own.attempt
 WHERE own.id = :run_id;
 
+-- include: older_of_key
+FROM effectlog_runs INDEXED BY effectlog_runs_keyed
+WHERE {awaits_claim} AND concurrency_key = own.concurrency_key AND seq < own.seq
+
+-- name: ahead_in_line
+-- Runs that are parked in line share one due time, so two seeks find the ends of any number of them.
+WITH ahead AS (
+    SELECT own.id AS run_id, min(r.seq) AS front, max(r.seq) AS last
+    FROM json_each(:run_ids) AS asked CROSS JOIN effectlog_runs AS own ON own.id = asked.value
+    CROSS JOIN json_each(json_insert(:aliases, '$[#]', own.task)) AS wanted
+    CROSS JOIN effectlog_runs AS r ON r.seq IN (
+        SELECT (SELECT seq {older_of_key} AND due_at = :forever ORDER BY seq LIMIT 1)
+        UNION ALL SELECT (SELECT seq {older_of_key} AND due_at = :forever ORDER BY seq DESC LIMIT 1)
+        UNION ALL SELECT seq {older_of_key} AND due_at < :forever
+        UNION ALL SELECT seq FROM effectlog_runs INDEXED BY effectlog_runs_running
+        WHERE state = 'running' AND task = wanted.value AND concurrency_key = own.concurrency_key AND seq < own.seq
+    )
+    GROUP BY own.id
+)
+SELECT run_id, (SELECT id FROM effectlog_runs WHERE seq = front), (SELECT id FROM effectlog_runs WHERE seq = last)
+FROM ahead;
+
+-- name: oldest_lines
+-- Returns one run of each line. It begins with the waits, so that sleeping runs cost nothing.
+SELECT max(r.id), count(*) FROM effectlog_waits AS w CROSS JOIN effectlog_runs AS r ON r.id = w.run_id
+WHERE r.state = 'waiting' AND json_extract(r.waiting, '$.key') = :key
+GROUP BY r.task, r.concurrency_key ORDER BY min(r.seq) LIMIT :most;
+
 -- name: read_limits
 SELECT {limit_columns} FROM effectlog_limits ORDER BY name;
 

@@ -169,6 +169,8 @@ def enqueue_all(log: SyncLog) -> None:
         app.meets_a_pause: ("paused", "down-1", "down-2"),
         app.fails_over: ("failed-over", "all-down"),
         app.collects: ("collected",),
+        app.keeps_its_order: ("line-1", "line-2", "line-3"),
+        app.keeps_a_status: ("not-found",),
         app.diverges: OTHER_WAYS,
     }.items():
         for order in orders:
@@ -200,6 +202,7 @@ def help_the_worker(log: SyncLog) -> None:
     until(lambda: log.list_runs(parent_id=runs["undone"].id, state="succeeded"))
     runs.reach("succeeded", "shared")
     runs.reach("waiting", "sharing", "later-values", "paused", "failed-over", "diverged")
+    runs.reach("waiting", "line-1", "line-2", "line-3", "not-found")
     until(lambda: (waiting := runs["acme"].record().waiting) and waiting.kind == "signal")
     until(lambda: len(log.list_runs(state="waiting", task=app.trickles)) == 2)
     until(lambda: runs["put-off"].record().error)

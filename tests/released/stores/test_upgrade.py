@@ -90,6 +90,8 @@ ENDS = {
     "diverged": "'diverged/b'",
     "acme": "['code of acme', 'run of acme', 'acme']",
     "acme/step": "'served acme'",
+    "line-3": "['line-2', 'line-1']",
+    "not-found": "True",
 }
 """What some runs return that had not succeeded when the store was left."""
 

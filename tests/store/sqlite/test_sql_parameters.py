@@ -86,6 +86,8 @@ async def test_every_statement_gets_just_the_parameters_that_it_names(
     assert not await store.get_without_values(["gone"])  # As a run's next step does.
     assert not await store.with_children(["gone"])
     assert not any(await store.key_in_outage("gone", 0.0))  # As the outbox does.
+    assert not await store.ahead_in_line("gone", [])  # As an ordered task does.
+    assert not await store.oldest_lines(1)
     await store.apply([c.Purge(0.0, (RunState.SUCCEEDED,), 1)])  # The suite purges only its own runs.
     await store.close()
     let_time_pass(str(tmp_path / "strict.db"), 1.0)  # As crash_matrix does.

@@ -2,44 +2,20 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-from collections.abc import Iterator
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 from support.moved_time import HOUR, MINUTE
-from support.platforms import Process, kill
+from support.moved_workers import workers
+from support.platforms import kill
 from support.polling import eventually
-from support.released_builds import ROOT, SEVENTH, environment_of
+from support.released_builds import SEVENTH, environment_of
 from support.terminal import Terminal
 
 from effectlog import durable_task
 
+__all__ = ["workers"]
 pytestmark = pytest.mark.slow
-
-
-class Workers:
-    """Processes of ``patient_worker.py``."""
-
-    def __init__(self, clock, provider, running: ExitStack) -> None:
-        self.clock, self.provider, self.running = clock, provider, running
-
-    def start(self, environment: dict[str, str] | None = None) -> Process:
-        words = [self.clock.store, self.clock.folder, str(self.provider.server_port)]
-        command = [sys.executable, ROOT / "tests" / "apps" / "patient_worker.py", *words]
-        process = Process(command, cwd=self.clock.folder, env=environment, stdout=subprocess.PIPE, text=True)
-        self.running.callback(process.communicate)
-        self.running.callback(process.kill)
-        assert process.stdout.readline() == "ready\n"
-        return process
-
-
-@pytest.fixture
-def workers(clock, provider) -> Iterator[Workers]:
-    with ExitStack() as running:
-        yield Workers(clock, provider, running)
 
 
 def declared(name: str):

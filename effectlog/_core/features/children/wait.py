@@ -182,12 +182,12 @@ class RunWait:
         raise RunWaiting(f"{where}: {why}; no worker executes it meanwhile", run_id=attempt.run_id)
 
     async def _check_ring(self, unfinished: tuple[str, ...]) -> float:
-        """Refuse a wait in a cycle if this run has the cycle's greatest id. Return when to check again."""
+        """Refuse a wait in a cycle if this run is the one to give way. Return when to check again."""
         run_id = self.attempt.run_id
         ring = await FindRing(self.attempt, unfinished)
         if not ring:
             return math.inf
-        if run_id < max(ring):
+        if await _FindWhoGivesWay(self.attempt, ring) != run_id:
             return _RING_AGAIN
         first, *others = ring
         then = "".join(f", which waits for run {other}" for other in others)
@@ -253,6 +253,13 @@ class FindRing(Read[list[str]]):
         return await ring_of(store, self.attempt.run_id, self.awaited)
 
 
+class _FindWhoGivesWay(Read[str]):
+    ring: list[str]
+
+    async def read(self, store: Store) -> str:
+        return await _who_gives_way(store, [self.attempt.run_id, *self.ring])
+
+
 class ReadEnds(Read[dict[str, RunEnd | None]]):
     """Read how these runs ended. Unknown runs map to None, and unfinished runs are omitted."""
 
@@ -315,14 +322,14 @@ async def wake_callers(engine: Engine, call_names: Iterable[str]) -> None:
 
 
 async def break_ring(engine: Engine, run_id: str, awaited: Sequence[str]) -> None:
-    """If this newly parked run is in a wait cycle, wake one run in the cycle so that its wait is refused.
+    """If this newly parked run is in a wait cycle, wake the run that must give way.
 
-    All workers choose the run with the greatest id. If two runs park simultaneously, the last worker to check
-    sees both waits.
+    If two runs park simultaneously, the last worker to check sees both waits.
     """
     ring = await engine.read(ring_of(engine.store, run_id, awaited))
     if ring:
-        await engine.commit(c.Wake(max(run_id, *ring), in_ring=True))
+        chosen = await engine.read(_who_gives_way(engine.store, [run_id, *ring]))
+        await engine.commit(c.Wake(chosen, in_ring=True))
 
 
 # --- Deadlocks ----------------------------------------------------------------------------------------------
@@ -349,6 +356,12 @@ async def ring_of(store: Store, run_id: str, awaited: Iterable[str]) -> list[str
             came_by.update(dict.fromkeys(new, one))
             level += new
     return []
+
+
+async def _who_gives_way(store: Store, ring: Sequence[str]) -> str:
+    """Choose alike in all workers. A run in line can go ahead, whereas any other gets its wait refused."""
+    runs = [await store.summary(run_id) for run_id in ring]
+    return max([run.row.id for run in runs if run is not None and run.row.waits_in_line] or ring)
 
 
 def _path(came_by: dict[str, str | None], last: str) -> list[str]:
