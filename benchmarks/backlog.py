@@ -1,7 +1,8 @@
 """Counts what a claim of 20 runs costs beside a small and a large backlog: ``python -m benchmarks.backlog``.
 
 SQLite counts the steps of its virtual machine in the whole claim. PostgreSQL counts the buffers of the
-statements that search for runs. Exits with 1 if the large backlog more than doubles a count.
+statements that search for runs. Then come the blocked lines of ``lines.py``. Exits with 1 if the large
+backlog more than doubles a count, or the long line raises one by half.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from unittest import mock
 
 import psycopg
 
+from benchmarks import lines
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.sqlite.store import SqliteStore
@@ -101,6 +103,7 @@ async def main() -> bool:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--stores", nargs="+", choices=STORES, default=list(STORES))
     parser.add_argument("--sizes", nargs=2, type=int, default=[10_000, 1_000_000])
+    parser.add_argument("--lines", nargs=2, type=int, default=[1_000, 10_000])
     options, missed = parser.parse_args(), False
     print("| store | backlog | task | {:,} runs | {:,} runs | ratio |".format(*options.sizes))
     print("|---|---|---|---|---|---|")
@@ -111,7 +114,7 @@ async def main() -> bool:
                 few, many = small[task][0], large[task][0]
                 print(f"| {kind} | {name} | {task} | {few:,} | {many:,} | {many / few:.2f} |", flush=True)
                 missed |= many > 2 * few
-    return missed
+    return await asyncio.to_thread(lines.report_blocked, options.stores, options.lines) or missed
 
 
 if __name__ == "__main__":
