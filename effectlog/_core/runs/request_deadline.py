@@ -69,6 +69,11 @@ class RequestDeadline:
         """Start the time, unless it has already started."""
         self._until = self._until or time.monotonic() + LONGEST_WAIT
 
+    def check(self) -> None:
+        """Raise RunUnderWay if the time has started, and has run out."""
+        if self._until is not None:
+            self.left()
+
     def left(self, due_in: float = math.inf) -> float:
         """Return the seconds left. Raise RunUnderWay if there are none, or if the run is due only later."""
         if not self.limited:

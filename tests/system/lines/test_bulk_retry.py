@@ -8,7 +8,7 @@ import pytest
 from support.polling import eventually
 from support.terminal import Terminal
 
-from effectlog import Retry, current_log, durable_task, join
+from effectlog import Retry, RunFailed, current_log, durable_task, join
 from effectlog._core.runs import service
 from effectlog._core.runs.retry_order import Retried, retry_order
 from effectlog.ui import asgi, runs
@@ -92,14 +92,19 @@ async def test_a_limit_still_picks_the_newest(log):
 
 
 @pytest.mark.parametrize("store", ["sqlite"], indirect=True)
-async def test_a_parent_is_retried_after_the_children_that_have_failed_it(log, retry_all):
+@pytest.mark.parametrize("wraps", [False, True], ids=["their error", "an error of its own"])
+async def test_a_parent_is_retried_after_the_children_that_have_failed_it(log, retry_all, wraps):
     turn = failing(mended := [], done := [])
 
     @durable_task(name="parent", retry=ONCE)
     async def parent() -> None:
-        await join(
-            [await current_log().enqueue(turn.with_options(idempotency_key=str(n)), n) for n in range(5)]
-        )
+        parts = [await current_log().enqueue(turn.with_options(idempotency_key=str(n)), n) for n in range(5)]
+        try:
+            await join(parts)
+        except RunFailed as error:
+            if wraps:
+                raise RuntimeError("a part has failed") from error
+            raise
 
     run = await log.enqueue(parent)
     async with log.worker():
@@ -116,8 +121,16 @@ async def test_a_parent_is_retried_after_the_children_that_have_failed_it(log, r
         ([("a", "turn", "c"), ("b", "turn", ""), ("c", "steps", "")], "cab"),
         ([("a", "walk", "bc"), ("b", "walk", "c"), ("c", "walk", "")], "cba"),
         ([("a", "outer", "x"), ("b", "other", "")], "ab"),
+        ([("a", "top", "b"), ("b", "mid", ""), ("c", "mid", "de"), ("d", "x", ""), ("e", "x", "")], "debca"),
+        ([("a", "ping", ""), ("b", "pong", "", "a"), ("c", "ping", "", "b")], "cba"),
     ],
-    ids=["a caller's task keeps its order", "recursion", "an inner run that isn't selected"],
+    ids=[
+        "a caller's task keeps its order",
+        "recursion",
+        "an inner run that isn't selected",
+        "an inner task with more inner runs than its caller",
+        "tasks that call each other",
+    ],
 )
 def test_only_a_selected_inner_run_changes_the_order(oldest_first, expected):
     assert "".join(retry_order([Retried(*run) for run in reversed(oldest_first)])) == expected

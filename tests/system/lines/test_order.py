@@ -28,7 +28,9 @@ from effectlog import (
     join,
     sleep,
 )
+from effectlog._core.runs import request_deadline
 from effectlog._core.worker import outcome
+from effectlog.web import RunUnderWay
 
 on_sqlite = pytest.mark.parametrize("store", ["sqlite"], indirect=True)
 ORDERED = {"concurrency_key": "{chat}", "ordered": True}
@@ -259,10 +261,22 @@ async def test_a_plain_call_executes_the_older_runs_first(log):
 
 
 @allows("waits-elsewhere")  # The test's clock runs by itself too.
+@on_sqlite
+async def test_a_request_past_its_time_leaves_the_rest_of_the_line_to_its_repeats(log, monkeypatch):
+    monkeypatch.setattr(request_deadline, "LONGEST_WAIT", 0.0)
+    chats, key = Chats(), f"{request_deadline.REQUEST_MARK}1"
+    await chats.line(log, "a", "b")
+    for answered in ([], ["a"]):
+        with pytest.raises(RunUnderWay):
+            await chats.turn.once(key, "ann", "c")
+        assert chats.answered == answered
+    assert (await chats.turn.once(key, "ann", "c"), chats.answered) == ("c", [*"abc"])
+
+
 async def test_sync_calls_from_several_threads_all_end_in_the_order_of_their_runs(log):
     done = []
 
-    @durable_task(name="turn", key="{number}", retry=Retry(delay=0.05), **ORDERED)
+    @durable_task(name="turn", key="{number}", retry=Retry(delay=0), **ORDERED)
     def turn(chat: str, number: int) -> int:
         done.append(number)
         if done.count(number) == 1 and number % 3 == 0:

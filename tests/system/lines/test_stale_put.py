@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from support.manual import read_page
-from support.moved_time import MINUTE
+from support.moved_time import DAY, MINUTE
 from support.page_outage import Scene
 from support.snippets import code_blocks
 
@@ -28,11 +28,12 @@ class Crm:
 
 async def after_an_outage(log, clock, provider, change):
     """Each order is paid during ten minutes of 503, and shipped just after them."""
-    provider.go_down("503", 10 * MINUTE)
+    provider.go_down("503", DAY)
     async with log.worker():
         for order in ORDERS:
             await change(order, "paid")
-        await clock.work(log, 10 * MINUTE, step=5 * MINUTE)
+        await clock.work(log, 10 * MINUTE, step=MINUTE)
+        provider.up_at = clock.wall()  # No retry is due at this moment.
         for order in ORDERS:
             await change(order, "shipped")
         await clock.work(log, 0)
