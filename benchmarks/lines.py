@@ -37,11 +37,15 @@ async def note(key: str, number: int) -> None:
     done[key].append(number)
 
 
-@durable_task(name="lines.turn", concurrency_key="{key}", ordered=True)
-async def turn(key: str, number: int) -> None:
+async def _turn(key: str, number: int) -> None:
     if number < 0:
         await go()
     await note(key, number)
+
+
+def _declared() -> Any:
+    """Return the ordered task. Declared at import, it would stop the tests' workers on other stores."""
+    return durable_task(name="lines.turn", concurrency_key="{key}", ordered=True)(_turn)
 
 
 @contextmanager
@@ -99,6 +103,7 @@ def blocked(kind: str, size: int, others: int = RUNS) -> dict[str, Cost]:
 
 async def _blocked(url: str, statements: Callable[[], int], size: int, others: int) -> dict[str, Cost]:
     found: dict[str, Cost] = {}
+    turn = _declared()
 
     @asynccontextmanager
     async def measured(phase: str, runs: int) -> AsyncIterator[None]:
@@ -149,6 +154,7 @@ def report_blocked(kinds: Sequence[str], sizes: Sequence[int]) -> bool:
 
 def with_effectlog(url: str) -> float:
     """Return the seconds from the first enqueue to the last result. Each run is enqueued on its own."""
+    turn = _declared()
 
     async def work() -> float:
         async with EffectLog(url) as log, log.worker(tasks=[turn]):

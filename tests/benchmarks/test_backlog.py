@@ -24,6 +24,7 @@ async def test_a_larger_backlog_does_not_double_a_claims_cost(kind: str, size: i
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
+@pytest.mark.usefixtures("own_schedules")
 @pytest.mark.gate_runs("300-sqlite")
 @pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgres)])
 @pytest.mark.parametrize("size", [300, pytest.param(10_000, marks=pytest.mark.long)])

@@ -50,6 +50,9 @@ def test_the_earlier_build_reads_the_same(not_yet_made: str, tmp_path: Path) -> 
     assert found["runs"][later]["state"] == written["runs"].pop(later)["state"]
     for run_with_ignore in (one for one in written["runs"].values() if one["task"].endswith("pays_by_card")):
         run_with_ignore["task"] = f"effectlog.call:{run_with_ignore['task']}"  # So its workers leave it.
+    ids = {run["idempotency_key"]: run_id for run_id, run in written["runs"].items()}
+    # Today's build names the front of a line, and that one the stored wait for the run just before.
+    written["runs"][ids["line-3"]]["waiting"]["run_ids"] = [ids["line-2"]]
     assert [
         path for path in differences(written, found) if not path.endswith(("/followed_by", "/missed"))
     ] == []
