@@ -228,7 +228,7 @@ class Signals:
         self._give_back = give_back
         self._loop = asyncio.get_running_loop()
         self._received: asyncio.Queue[int] = asyncio.Queue()
-        self._earlier: dict[int, Any] = {}
+        self.earlier: dict[int, Any] = {}
         self._loops_fd = -1
         self._end_at: float | None = None
         self._signalled_twice = self._left = self._in_order = self._terminated = False
@@ -248,7 +248,7 @@ class Signals:
             self._written.setblocking(False)
             undo.callback(self._restore_all)
             for number in _NUMBERS:
-                self._earlier[number] = signal.signal(number, self._handle)
+                self.earlier[number] = signal.signal(number, self._handle)
                 if sys.platform != "win32":
                     signal.siginterrupt(number, False)  # Like asyncio, restart interrupted system calls.
             self._loops_fd = signal.set_wakeup_fd(self._written.fileno())
@@ -263,7 +263,7 @@ class Signals:
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self.serving = False
         self._in_order = self._left or self._end_at is None
-        would_end = self._earlier[signal.SIGTERM] is signal.SIG_DFL
+        would_end = self.earlier[signal.SIGTERM] is signal.SIG_DFL
         if kind is None and self._terminated and would_end:
             self._restore(signal.SIGINT)
         else:
@@ -289,11 +289,11 @@ class Signals:
         self._restore_all()
 
     def _restore_all(self) -> None:
-        for number in list(self._earlier):
+        for number in list(self.earlier):
             self._restore(number)
 
     def _restore(self, number: int) -> None:
-        handler = self._earlier.pop(number)
+        handler = self.earlier.pop(number)
         # None means that the handler was installed outside Python and can't be restored.
         signal.signal(number, signal.SIG_DFL if handler is None else handler)
 
@@ -368,6 +368,12 @@ def _in_forked_child() -> None:
 
 
 on_fork(after_in_child=_in_forked_child)
+
+
+def replace_default(handler: Callable[..., object]) -> None:
+    """Have ``let_go`` install this handler for SIGTERM, so that the default action never returns."""
+    if Signals.taking is not None:
+        Signals.taking.earlier[signal.SIGTERM] = handler
 
 
 def let_go(engine: object) -> None:

@@ -80,8 +80,22 @@ def test_a_log_that_does_not_close_keeps_no_process_that_was_told_twice(tmp_path
         assert process.wait(20) == 128 + signal.SIGTERM
 
 
-def test_a_worker_of_the_command_line_is_told_again_and_again(tmp_path: Path) -> None:
-    (tmp_path / "app.py").write_text("from effectlog import durable_task\n\n@durable_task\ndef t(): ...\n")
+SIGNAL_AT_THE_CLOSE = """
+import signal
+from effectlog import EffectLog
+
+async def close(log, close=EffectLog.close):
+    await close(log)
+    signal.raise_signal(signal.SIGTERM)
+
+EffectLog.close = close
+"""
+
+
+@pytest.mark.parametrize("patch", ["", SIGNAL_AT_THE_CLOSE], ids=["at any time", "as the log has closed"])
+def test_a_worker_of_the_command_line_is_told_again_and_again(patch: str, tmp_path: Path) -> None:
+    app = f"from effectlog import durable_task\n\n@durable_task\ndef t(): ...\n{patch}"
+    (tmp_path / "app.py").write_text(app)
     command = [sys.executable, "-m", "effectlog", "worker", "app", "--store", "runs.db"]
     with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as process:
         assert process.stderr is not None
