@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 import pytest
 import shop_app
+from support.polling import reported
 
 from effectlog import EffectLog, RunHeld
 from effectlog.testing.conformance import GUARANTEES
@@ -21,6 +22,7 @@ async def test_enqueue_work_show_resolve_and_examine(terminal, postgres_database
             run = await log.get_run(run_id)
             with pytest.raises(RunHeld):
                 await run.result(timeout=30)
+            await reported(log)
             examined = there.inside("doctor", "--json")
             assert examined.code == 1
             assert examined.json["held"] == [run_id]

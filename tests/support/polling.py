@@ -13,7 +13,10 @@ import linecache
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
+
+if TYPE_CHECKING:
+    from effectlog import EffectLog
 
 T = TypeVar("T")
 
@@ -69,6 +72,11 @@ def eventually_sync(
             raise AssertionError(_message(read, holds, timeout, [value]))
         time.sleep(interval)
     return value
+
+
+async def reported(log: EffectLog) -> None:
+    """Wait until other processes can see a worker. A busy worker ends runs before its first status report."""
+    await eventually(lambda: log._engine.read(log._engine.store.workers()))
 
 
 def _message(read: Callable[..., object], holds: Callable[..., object], timeout: float, last: list[T]) -> str:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from support.bare_store import store
-from support.polling import eventually
+from support.polling import eventually, reported
 
 from effectlog import EffectLog, EffectLogWarning, Run, durable_task
 from effectlog._core.checks import no_worker
@@ -47,11 +47,6 @@ async def told(run: Run[int]) -> warnings.WarningMessage:
         await asyncio.wait({waiting})
     (warning,) = caught
     return warning
-
-
-async def reported(log: EffectLog) -> None:
-    """Until the worker is there for others as well, as it is long before the 5 seconds are over."""
-    await eventually(lambda: log._engine.read(log._engine.store.workers()))
 
 
 async def waits(run: Run[int]) -> int:

@@ -10,6 +10,7 @@ from itertools import count
 import httpx
 import pytest
 from support.moved_time import DAY, HOUR, MINUTE
+from support.polling import reported
 from support.telemetry_fixtures import seen
 from support.terminal import Terminal
 
@@ -72,6 +73,7 @@ async def test_it_is_reported_after_15_minutes_and_until_it_ends(
     provider.go_down("refused", 20 * MINUTE)
     run = await log.enqueue(task_of(provider, name, retry))
     async with log.worker():
+        await reported(log)
         await clock.work(log, 14 * MINUTE)
         assert await reports() == (0, False, False, 0)
         await clock.work(log, 1.5 * MINUTE)
@@ -199,6 +201,7 @@ async def test_a_restarted_inner_run_alarms_no_one_before_its_caller_does(
     inner = task_of(provider, "inner", "caller")
     await log.enqueue(durable_task(name="job", retry="patient")(lambda: inner.once("mail")))
     async with log.worker():
+        await reported(log)
         await clock.work(log, 10 * MINUTE)
         assert terminal.inside("doctor", "--json").json["problems"] == []
         await clock.work(log, 6 * MINUTE)

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.polling import eventually
+from support.polling import eventually, reported
 from support.terminal import Terminal
 
 from effectlog import Applied, EffectLog, Retry, Unknown, durable_task, effect
@@ -64,6 +64,7 @@ async def test_held_doubts_are_looked_up_anew(each_store: str, tmp_path: Path, u
         runs = [await log.enqueue(settle, number) for number in range(3)]
         for run in runs:
             await until(run, "held")
+        await reported(log)
         done = terminal(each_store, tmp_path).inside("ask", __name__, "--effect", "ask.pay")
         assert (done.err, done.out) == ("", "3 doubts of ask.pay will be looked up by the workers\n")
         await eventually(lambda: len(asked) >= 6)
