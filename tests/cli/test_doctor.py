@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import shop_app
 from support.on_each_store import reached
-from support.polling import eventually
+from support.polling import eventually, reported
 
 from effectlog import CodecUnavailable, EffectLog, Retry, RunHeld, durable_task, effect
 from effectlog import signal as awaits
@@ -44,8 +44,9 @@ async def test_a_task_that_no_live_worker_knows(terminal):
     assert "no worker is alive" in alone.err
     with terminal.worker("--name", "first") as worker:
         async with terminal.log() as log:
-            while (await log.list_runs(state="pending", task="shop_app.greet")) or not await _reported(log):
+            while await log.list_runs(state="pending", task="shop_app.greet"):
                 pass
+            await reported(log)
         found = terminal.inside("doctor", "--json")
         assert found.code == 1
         (row,) = found.json["pending"]
@@ -60,10 +61,6 @@ async def test_a_task_that_no_live_worker_knows(terminal):
     (seen,) = terminal.inside("doctor", "--json").json["workers"]
     assert (seen["name"], seen["alive"]) == ("first", False)
     assert unknown.id in terminal.inside("runs", "--state", "pending").out
-
-
-async def _reported(log) -> bool:
-    return bool(await log.run_service.engine.read(log.run_service.engine.store.workers()))
 
 
 async def test_a_run_whose_owner_died_with_nobody_left_to_take_it_over(terminal):

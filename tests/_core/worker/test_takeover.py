@@ -20,7 +20,7 @@ from typing import Any
 import held_worker
 import pytest
 from support.forked import prepared
-from support.polling import eventually
+from support.polling import eventually, reported
 from support.worker_processes import Field, Process, completed
 from worker_app import once, quick, slow, stays_once, two
 
@@ -102,7 +102,7 @@ async def test_a_worker_that_claims_and_dies_during_a_cleanup_is_still_known_to_
     field: Field, log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine, doomed = log.run_service.engine, field.worker()
-    await eventually(lambda: engine.read(engine.store.workers()))
+    await reported(log)
     asks, killed, cleaned = threading.Event(), threading.Event(), asyncio.Event()
     dead, claim_round = engine.store.liveness.dead, ClaimLoop._round
 

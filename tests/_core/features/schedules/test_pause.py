@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from _core.features.schedules.conftest import Days
+from support.polling import reported
 from support.terminal import Terminal
 
 from effectlog import ConfigurationError, EffectLog, durable_task
@@ -91,8 +92,7 @@ async def test_doctor_names_a_schedule_that_nobody_executes(terminal: Terminal, 
     assert "schedule of billing" in found.out
     async with EffectLog(terminal.store) as log:
         async with log.worker(tasks=[billing]):
-            while not await log.run_service.engine.read(log.run_service.engine.store.workers()):
-                pass
+            await reported(log)
             assert terminal.inside("doctor").code == 0
         await log.pause(billing)
     paused = terminal.inside("doctor")
