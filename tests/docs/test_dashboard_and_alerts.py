@@ -158,6 +158,7 @@ def but(**changes: str) -> dict[str, str]:
     }
 
 
+RESTART = but(effectlog_doubts="0x30 1x9 stale 1x160", up="1x40 0 1x160")
 NIGHTS: dict[str, tuple[dict[str, str], int, set[str]]] = {
     "nothing happens": (QUIET, 40, set()),
     "the store is away": (
@@ -214,6 +215,10 @@ NIGHTS: dict[str, tuple[dict[str, str], int, set[str]]] = {
     "a question for ten minutes": (but(effectlog_question=GROWS), 41, set()),
     "a question that nobody reads": (but(effectlog_question=GROWS), 95, {"QuestionsWait"}),
     "a doubt that needs a person": (but(effectlog_doubts="0x30 1x170"), 33, {"DoubtsNeedAPerson"}),
+    "that doubt while its only worker restarts": (RESTART, 41, {"DoubtsNeedAPerson"}),
+    "that doubt just after the restart": (RESTART, 42, {"DoubtsNeedAPerson"}),
+    "a doubt of under a minute": (but(effectlog_doubts="0x30 1 0x169"), 33, set()),
+    "that doubt is resolved": (but(effectlog_doubts="0x30 1x9 0x160"), 42, set()),
     "an outage without dead letters": (QUIET | {DOWN: "0x30 1x170"}, 34, {"DestinationIsDown"}),
     "an outage of a minute": (QUIET | {DOWN: "0x30 1 1 0x160"}, 32, set()),
     "a pause for maintenance": (QUIET | {PAUSED: "0x30 1x170"}, 60, set()),
