@@ -195,16 +195,6 @@ def wraps(error: ErrorInfo | None, cause: ErrorInfo | None) -> bool:
     return f"{cause.type.rpartition('.')[2]}: {cause.message}".partition("\n")[0].rstrip(": ") in texts
 
 
-_FRAME = re.compile(r'File ".*", line \d+')
-
-
-def has_same_frames(error: ErrorInfo, other: ErrorInfo | None) -> bool:
-    """Whether both have one class and one traceback, apart from messages, which often quote a request id."""
-    if other is None or not other.traceback or other.type != error.type:
-        return False
-    return _FRAME.findall(other.traceback) == _FRAME.findall(error.traceback)
-
-
 def without_old_advice(text: str) -> str:
     """Remove the advice to use a new key, which builds up to 0.4 have stored in their errors."""
     return re.sub(

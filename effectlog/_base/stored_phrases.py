@@ -35,7 +35,10 @@ BY_LATE_OUTCOME = "late outcome of attempt"
 VALUE_WAS_MISSING = "completed, but its result could not be stored: "
 """If its answer is taken back, such an effect stays completed. Any other is in doubt again."""
 WITHOUT_OUTCOME = "earlier request(s) had no outcome"
-"""An effect that has failed permanently may have been applied all the same, and its undo says so."""
+"""An effect that has failed permanently may have been applied all the same, and its undo says so.
+
+A completed one may have been applied more than once, and ``doctor`` finds it by this.
+"""
 
 # --- In the mark of a fail-over -----------------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, contextmanager
 from functools import partial, wraps
 from typing import Annotated, Any, NotRequired
 
+from effectlog._base.model import MODEL_REQUEST
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.decorators.functions import is_async
 from effectlog.agents.agent_run import AgentRun, Refusal, agents_of, task_attempt, warn_if_in_tool
@@ -112,7 +113,7 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
         own = vars(getattr(model, "bound", model)), getattr(model, "kwargs", None)
         servers = list(servers_in([request.tools, request.model_settings, own]))
         options = self._tools.model_options(attempt, servers, model)
-        return record(attempt, "agent.model", key, partial(handler, request), **options)
+        return record(attempt, MODEL_REQUEST, key, partial(handler, request), **options)
 
     def wrap_tool_call(self, request: ToolCallRequest, handler: Callable[..., Any]) -> Any:
         """Call the tool by its rule, and report a refusal to the model."""

@@ -17,7 +17,7 @@ from effectlog._core.next_step import Need, NextStep
 from effectlog._core.runs.doubts import DoubtFilter, Kind, doubt_filter
 from effectlog._core.runs.situations import served_tasks, steps_of
 from effectlog._tools.operator.doubts import LookUps, count_doubts, expected, look_up_again, looked_up
-from effectlog._tools.operator.formats import ago, span
+from effectlog._tools.operator.formats import ago, known_of_requests, span
 from effectlog._tools.operator.words import error_line
 from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.json_output import dumps
@@ -179,7 +179,7 @@ def doubt_lines(
         names = {"run key": doubt.idempotency_key, "correlation id": doubt.correlation_id}
         yield from (f"  {label:<15}{one_line(name)}" for label, name in names.items() if name)
     yield f"  effect         {one_line(effect.name)}"
-    yield f"  requests       {counted(effect.requests, 'request')}, and no outcome is known"
+    yield f"  requests       {counted(effect.requests, 'request')}, {known_of_requests(doubt)}"
     yield f"  first request  {moment(doubt.first_request)} ({ago(doubt.first_request)})"
     yield f"  operation id   {effect.operation_id}"
     yield from _contract_lines(doubt)

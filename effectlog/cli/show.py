@@ -31,7 +31,7 @@ from effectlog._core.runs.doubts import doubt_record
 from effectlog._core.runs.records import jsonable, run_summary
 from effectlog._core.runs.service import RunService
 from effectlog._core.runs.situations import situation_of
-from effectlog._core.telemetry import trace_id_of
+from effectlog._core.telemetry import is_sampled, trace_id_of
 from effectlog._tools.operator.formats import (
     ago,
     effect_state,
@@ -93,7 +93,9 @@ def show(
         now = await status_of(service, record, short_id)
         undo = await progress_of(service, stored)
         step = next_step(await situation_of(service, stored))
-        around = _RunContext(wait, now, trace_id_of(stored), step, undo)
+        if (trace := trace_id_of(stored)) and not is_sampled(stored):
+            trace += " (not sampled)"
+        around = _RunContext(wait, now, trace, step, undo)
         open_to_answers = [row for row in stored.effects if row.unsettled or row.value_missing]
         effects = [(record.task, row.name) for row in open_to_answers]
         commands = await suggested(log, effects, cli.pasteable_store(), modules)

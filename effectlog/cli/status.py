@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from effectlog._base.model import LimitRecord, RunState
 from effectlog._base.printable import counted, moment, one_line
@@ -56,7 +57,8 @@ _WORKERS = (
     default="7d",
     show_default=True,
     metavar="D",
-    help="Ignore dead letters older than this: 12h, 7d, 4w, or a timestamp.",
+    help="Ignore dead letters older than this: 12h, 7d, 4w, or a timestamp. If given, also name the effects "
+    "that may have been applied twice since then.",
 )
 @module_option("Instead, check that this code can resume the stored runs. Changes nothing; repeatable.")
 @click.option(
@@ -75,7 +77,9 @@ def doctor(cli: Invocation, since: str, modules: tuple[str, ...], retired: tuple
     now = datetime.now(UTC)
     with usage_of("--since"):
         recent = max(now - read_moment(since, now)[0], timedelta(0))
-    found = cli.read(lambda log: examine(log.run_service, recent))
+    # The search for copies reads every effect, which a check on a timer shouldn't.
+    given = click.get_current_context().get_parameter_source("since") is not ParameterSource.DEFAULT
+    found = cli.read(lambda log: examine(log.run_service, recent, with_copies=given))
     if type(cli.codec) is not JsonCodec:
         found.problems.extend(cli.read_as_it_is(lambda store: missing_keys(store, cli.codec)))
     if not cli.as_json:  # Add --store to the suggested commands so that they can be pasted.

@@ -80,6 +80,8 @@ LOST_ANSWER = Form("lost/{effect}", since="0.4", formatted=True)
 """The first error that left a request unanswered. Since 0.6, ``by`` is set if that call made one write."""
 UNSENT = Form("unsent/{requests}/{effect}", since="0.4", formatted=True)
 """After this many requests, only undeclared errors such as a refused connection cause the doubt."""
+COPY_NOW = Form("now/{requests}/{effect}", since="0.7")
+"""An operator wants the request that follows this many at once, even if it is a copy that isn't due."""
 
 # --- The branch that an attempt took ------------------------------------------------------------------------
 

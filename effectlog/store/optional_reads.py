@@ -24,6 +24,7 @@ from effectlog.store.working_set import MarkId
 _OF_SQL_STORES = (
     "ahead_in_line",
     "count_failing",
+    "find_copies",
     "get_with_marks",
     "get_without_values",
     "key_in_outage",
@@ -74,6 +75,9 @@ class OptionalReads:
 
     async def count_failing(self) -> dict[str, Failing]:
         return {}
+
+    async def find_copies(self, since: float, most: int) -> list[tuple[str, str]] | None:
+        return None
 
     async def find_whole(self, query: RunFilter, most: int) -> Sequence[StoredRun | StoredSummary]:
         return await self.store.find(query)

@@ -58,6 +58,12 @@ class RunRow(Struct):
         return self.waiting is not None and self.waiting.kind is MarkKind.DOUBT
 
     @property
+    def waits_for_retry(self) -> bool:
+        """Whether a worker is to try the run again, after an error or for an effect in doubt."""
+        after_error = self.state is RunState.PENDING and self.error is not None
+        return (after_error or self.waits_for_doubt) and not self.needs_call
+
+    @property
     def waits_in_line(self) -> bool:
         """Whether the run is parked until the older runs with its concurrency key have ended."""
         return self.waiting is not None and (self.waiting.kind, self.waiting.key) == (

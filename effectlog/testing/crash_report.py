@@ -475,7 +475,8 @@ def _sent_outside_effects(calls: Calls) -> list[str]:
 
 def _unencodable(name: str, record: RunRecord) -> list[str]:
     return [
-        f"the result of {_effect(name, effect.key)} can't be stored: {effect.evidence}"
+        f"the result of {_effect(name, effect.key)} can't be stored: {line}"
         for effect in record.effects
-        if effect.state is EffectState.COMPLETED and effect.evidence and VALUE_WAS_MISSING in effect.evidence
+        for line in (effect.evidence or "").splitlines()
+        if effect.state is EffectState.COMPLETED and VALUE_WAS_MISSING in line
     ]

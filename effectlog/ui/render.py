@@ -18,7 +18,14 @@ from effectlog._core.keys import operation_id
 from effectlog._core.next_step import Need, resent_by_retry
 from effectlog._core.runs.records import jsonable
 from effectlog._tools.operator import words
-from effectlog._tools.operator.formats import ago, effect_state, pace, why_replayed
+from effectlog._tools.operator.formats import (
+    ago,
+    effect_state,
+    known_of_requests,
+    may_have_copies,
+    pace,
+    why_replayed,
+)
 from effectlog.log import EffectLog
 from effectlog.store.protocol import RunFilter
 from effectlog.ui.access import Action, Visitor, digest
@@ -66,6 +73,8 @@ _PAGES.filters |= {
     "digest": digest,
     "effect_state": effect_state,
     "why_replayed": why_replayed,
+    "known_of_requests": known_of_requests,
+    "may_have_copies": may_have_copies,
     "error_text": words.error_text,
     "plain": words.plain,
     "name": lambda path: _stored(words.name(path)),

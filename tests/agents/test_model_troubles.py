@@ -138,6 +138,17 @@ async def test_an_error_event_of_the_responses_api_leaves_no_doubt(log, clock, s
 
 
 @on_sqlite
+@pytest.mark.parametrize("length", FREE, ids=["answered", "resolved"])
+async def test_a_billed_request_is_no_copy(kind, log, clock, server, length):
+    server.go_down("504", length)
+    record = await worked(log, clock, asking(kind, server))
+    if record.state == "held":
+        await log.resolve(record.id, of_model(record).key, Applied("done"), by="Ada")
+    record = await (await log.get_run(record.id)).record()
+    assert (of_model(record).state, of_model(record).evidence) == ("completed", None)
+
+
+@on_sqlite
 async def test_a_bug_in_a_streams_handler_is_billed_twelve_times(log, clock, server):
     async def handler(context, events):
         async for _ in events:

@@ -23,7 +23,7 @@ FILL_ATTEMPTS = """
 INSERT INTO {0}attempts (run_id, number, owner, worker, started_at, ended_at, outcome, error_type)
 SELECT id, 1, 'owner', 'worker', created_at, created_at, 'error', 'OSError' FROM {0}runs
 """
-FOUND = [("common", MOST, "run-1"), ("rare", 1, f"run-{RUNS}")]
+FOUND = [("common", MOST, "run-1", "OSError"), ("rare", 1, f"run-{RUNS}", "OSError")]
 
 
 def test_on_sqlite_it_reads_a_bounded_number_of_rows(tmp_path) -> None:

@@ -27,6 +27,7 @@ RELEASED = {
     "LOOK_AGAIN": ("doubt", "again:7:pay:A/1", ("7", "pay:A/1")),
     "LOST_ANSWER": ("doubt", "lost/pay:A/1", ("pay:A/1",)),
     "UNSENT": ("doubt", "unsent/2/pay:A/1", ("2", "pay:A/1")),
+    "COPY_NOW": ("doubt", "now/2/pay:A/1", ("2", "pay:A/1")),
     "REFUSAL": ("doubt", "refusal/1.12/pay.{A}/1\n", ("1", "12", "pay.{A}/1\n")),
     "FOLLOWED": ("doubt", "way/followed/1/pay:A/1", ("1", "pay:A/1")),
     "COLLECTED": ("doubt", "way/collected/1/pay:A/1", ("1", "pay:A/1")),

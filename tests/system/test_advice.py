@@ -9,6 +9,7 @@ import dataclasses
 import json
 import logging
 import re
+import shlex
 import subprocess
 import sys
 import time
@@ -21,13 +22,34 @@ from datetime import datetime, timedelta
 import advised_shop
 import pytest
 from advised_shop import SECRET, Bank, Shop, open_bank
+from support.chats import in_line
+from support.down_provider import provider
+from support.moved_time import DAY, HOUR, MINUTE, clock, log
+from support.moved_workers import workers
 from support.obedient_user import FIELD, BareShell, User
-from support.polling import eventually_sync
+from support.on_call import terminal
+from support.platforms import kill
+from support.polling import eventually, eventually_sync
+from support.released_builds import EIGHTH, environment_of
 
-from effectlog import ActionRefused, EffectLog, EffectLogWarning, Retry, durable_task, telemetry
+from effectlog import (
+    ActionRefused,
+    Destination,
+    EffectLog,
+    EffectLogWarning,
+    Retry,
+    RunFailed,
+    SlowDown,
+    durable_task,
+    effect,
+    join,
+    sleep,
+    telemetry,
+)
 from effectlog.store.sqlite import SqliteStore
 from effectlog.testing import MovableClock
 
+__all__ = ["clock", "log", "provider", "terminal", "workers"]
 pytestmark = [pytest.mark.framework, pytest.mark.slow]
 
 PLACES = ("exception", "log", "runs", "show", "doubts", "doctor", "page")
@@ -244,7 +266,7 @@ def sent_to(bank: Bank) -> set[str]:
     return {f"{what}={count}/{bank.applied[what]}" for what, count in bank.requests.items()}
 
 
-@pytest.fixture
+@pytest.fixture(params=["sqlite", "postgres"])
 def store(request: pytest.FixtureRequest, tmp_path) -> str:
     return (
         request.getfixturevalue("postgres_database")
@@ -505,3 +527,183 @@ def test_doctor_names_the_loop_that_a_held_order_stops_and_its_cure_pays_the_oth
 
         assert sent_to(user.bank) == {"charge=3/3"}
         assert len(user.log.sync.list_runs(state="held")) == 1
+
+
+# --- retry --now --------------------------------------------------------------------------------------------
+
+
+def mailing(provider, *, inner: str = "", **options):
+    @effect(key="mail", in_doubt="resend")
+    def send(name: str = "mail") -> int:
+        return provider.call("POST", name)
+
+    body = durable_task(name="now.inner", key="inner", retry="caller")(send) if inner else send
+
+    @durable_task(**{"name": "now", "retry": "patient"} | options)
+    def task(name: str = "mail") -> int:
+        try:
+            return body(name)
+        except RunFailed as error:
+            if inner == "wrapped":
+                raise LookupError("no receipt") from error
+            raise
+
+    return task
+
+
+def advised_now(terminal) -> list[str]:
+    (problem,) = (one for one in terminal.inside("doctor", "--json").json["problems"] if "failing" in one)
+    return shlex.split(re.search("'effectlog (retry --now .*)'", problem)[1])
+
+
+@pytest.mark.usefixtures("own_schedules")
+@pytest.mark.parametrize("inner", ["", "passed on", "wrapped"])
+@pytest.mark.parametrize(
+    ("outage", "end"), [(18 * MINUTE, "succeeded"), (DAY, "held")], ids=["over", "still down"]
+)
+async def test_doctors_retry_now_sends_one_of_the_four_requests(
+    log, clock, provider, terminal, inner, outage, end
+):
+    provider.go_down("503", outage)
+    await log.enqueue(mailing(provider, inner=inner))
+    async with log.worker():
+        await clock.work(log, 20 * MINUTE, 5 * MINUTE)
+        assert len(provider.requests["mail"]) == 3
+        assert "not sent again yet" in (await log.list_runs(task="now"))[0].error.message
+        command = advised_now(terminal)
+        for _ in range(3):
+            assert terminal.inside(*command).code == 0
+            await clock.work(log, 0)
+            assert len(provider.requests["mail"]) == 4
+        await clock.work(log)
+    assert (len(provider.requests["mail"]), len(await log.list_runs(state=end)) > 0) == (4, True)
+    assert await log.list_runs(state="failed") == []
+
+
+@pytest.mark.usefixtures("own_schedules")
+async def test_two_retries_now_before_an_attempt_allow_one_copy(log, clock, provider, terminal):
+    provider.go_down("503", DAY)
+    run = await log.enqueue(mailing(provider))
+    async with log.worker():
+        await clock.work(log, 20)
+    assert len(provider.requests["mail"]) == 2
+    assert [terminal.inside("retry", "--now", run.id).code for _ in range(2)] == [0, 0]
+    async with log.worker():
+        await clock.work(log, 30 * MINUTE, 5 * MINUTE)
+    assert ((await run.record()).state, len(provider.requests["mail"])) == ("pending", 3)
+    assert "only failed and cancelled runs" in terminal.inside("retry", run.id).err
+
+
+@pytest.mark.usefixtures("own_schedules")
+async def test_retry_now_fails_no_run_sooner(log, clock, provider, terminal):
+    provider.go_down("refused", 2.5 * DAY)
+    daily = Retry(max_attempts=4, delay=DAY, max_delay=DAY, jitter=0)
+    run = await log.enqueue(mailing(provider, retry=daily))
+    async with log.worker():
+        for _ in range(5):
+            await clock.work(log, 0)
+            assert terminal.inside("retry", "--now", "--task", "now").out.endswith("1 run due now\n")
+        await clock.work(log, 4 * DAY)
+    record = await run.record()
+    assert (record.state, len(record.attempts), provider.applied) == ("succeeded", 9, {"mail": 1})
+
+
+@pytest.mark.usefixtures("own_schedules")
+async def test_retry_now_takes_the_front_of_a_line_and_lets_nobody_pass(log, clock, provider, terminal):
+    provider.go_down("503", MINUTE)
+    task = mailing(provider, concurrency_key="all", ordered=True)
+    first, second = [await log.enqueue(task, name) for name in ("first", "second")]
+    async with log.worker():
+        await clock.work(log, 20)
+        await in_line(second)
+        refused = terminal.inside("retry", "--now", second.id)
+        assert (refused.code, f"effectlog show {second.id}" in refused.err) == (1, True)
+        provider.go_down("", 0)
+        assert terminal.inside("retry", "--now", "--task", "now", "--json").json == {
+            "done": [first.id],
+            "refused": {},
+        }
+        await join([first, second])
+    assert [(name, len(times)) for name, times in provider.requests.items()] == [("first", 3), ("second", 1)]
+
+
+@pytest.mark.usefixtures("own_schedules")
+@pytest.mark.parametrize("contract", [None, Destination("sms", on_repeat="ignores")], ids=["none", "paused"])
+async def test_retry_now_overrides_a_retry_after_unless_that_pauses_a_destination(
+    log, clock, terminal, contract
+):
+    errors = [SlowDown(retry_after=HOUR)]
+
+    @durable_task(name="now", retry="patient")
+    @effect(key="sms", in_doubt="resend", destination=contract)
+    async def text() -> None:
+        if errors:
+            raise errors.pop()
+
+    run = await log.enqueue(text)
+    async with log.worker():
+        await clock.work(log, 20 * MINUTE)
+        before, done = await run.record(), terminal.inside("retry", "--now", run.id)
+        await clock.work(log, 0)
+    if contract:
+        assert (done.code, "destination sms is paused" in done.err, await run.record()) == (1, True, before)
+    else:
+        assert (done.code, (await run.record()).state) == (0, "succeeded")
+
+
+@pytest.mark.usefixtures("own_schedules")
+async def test_retry_now_goes_oldest_first_and_leaves_delays_sleeps_and_pauses(log, clock, terminal):
+    @effect(key="ask", destination=Destination("bank", on_repeat="ignores"), in_doubt="resend")
+    async def ask() -> None: ...
+
+    @durable_task(name="now", retry=Retry(delay=HOUR, max_delay=HOUR))
+    async def task(how: str) -> None:
+        if how == "fails":
+            raise ConnectionError
+        await (sleep("nap", DAY) if how == "sleeps" else ask())
+
+    failing = [await log.enqueue(task, "fails") for _ in range(3)]
+    stay = [await log.enqueue(task, how) for how in ("sleeps", "paused")]
+    stay.append(await log.enqueue(task.with_options(delay=DAY), "delayed"))
+    await log.pause_destination("bank", by="Ada")
+    async with log.worker():
+        await clock.work(log, 0)
+    before = [await run.record() for run in stay]
+    lines = terminal.inside("retry", "--now", "--task", "now").out.splitlines()
+    assert lines == [*(f"run {run.id} is due now" for run in failing), "3 runs due now"]
+    assert [terminal.inside("retry", "--now", run.id).code for run in stay] == [1, 1, 1]
+    assert [await run.record() for run in stay] == before
+    for words in (["--state", "failed"], ["--force", failing[0].id], []):
+        assert terminal.inside("retry", "--now", *words).code == 2
+
+
+@pytest.mark.usefixtures("own_schedules")
+async def test_retry_now_finds_a_run_that_waits_for_its_copy_after_kills(
+    log, clock, provider, terminal, workers
+):
+    provider.go_down("killed", HOUR)
+    run = await log.enqueue(mailing(provider, name="mail"))
+    for requests in (1, 2):
+        process = workers.start()
+        await eventually(lambda requests=requests: len(provider.requests["mail"]) == requests)
+        kill(process.pid)
+    provider.go_down("", 0)
+    workers.start()
+    await eventually(run.record, lambda record: record.state == "waiting")
+    assert terminal.inside("retry", "--now", "--task", "mail").out.endswith("1 run due now\n")
+    assert await run.result(30) == 3
+
+
+@pytest.mark.history
+@pytest.mark.usefixtures("own_schedules")
+async def test_a_worker_of_0_6_sends_no_early_copy(log, clock, provider, terminal, workers):
+    provider.go_down("timeouts", 18 * MINUTE)
+    run = await log.enqueue(mailing(provider, name="mail"))
+    workers.start(environment_of(EIGHTH))
+    await clock.work(log, 20 * MINUTE, 5 * MINUTE)
+    attempts = len((await run.record()).attempts)
+    assert terminal.inside("retry", "--now", run.id).code == 0
+    await clock.work(log, 0)
+    assert (len((await run.record()).attempts), len(provider.requests["mail"])) == (attempts + 1, 3)
+    await clock.work(log, step=HOUR)
+    assert ((await run.record()).state, len(provider.requests["mail"])) == ("succeeded", 4)

@@ -11,6 +11,7 @@ from typing import Any
 
 from msgspec import Struct
 
+from effectlog._base.error_info import leaves
 from effectlog.errors import StoreError
 
 
@@ -23,6 +24,10 @@ class CallErrors(Struct):
     """Whether a destination requested a slow-down. Failing on that response uses up no attempt."""
     failed_probes: tuple[BaseException, ...] = ()
     """The errors of probes that were not applied. Failing on one uses up no attempt either."""
+    raised_again: tuple[tuple[BaseException, str], ...] = ()
+    """Each earlier error that a call has raised in place of a copy or a refusal, with words that say so."""
+    of_inner_runs: dict[str, str] = {}
+    """Those words by the id of each inner run that has failed. The inner attempts share this dict."""
     unfit_signal: Exception | None = None
     """The error for a signal of the wrong type, kept until the body's next write."""
     shut_out: StoreError | None = None
@@ -40,6 +45,12 @@ class CallErrors(Struct):
     """Whether an effect's latest error refuses its message for good, by effect key."""
     unkeyed: dict[str, Any] = {}
     """The ``CallState`` of each effect whose function raised without using a key, by effect key."""
+
+    def why_raised_again(self, error: BaseException | None) -> str:
+        """Return the words for the body's error, unless any part of it is new."""
+        known = {id(one): words for one, words in self.raised_again}
+        why = [known.get(id(leaf)) or known.get(id(leaf.__cause__), "") for leaf in leaves(error)]
+        return why[0] if why and all(why) else ""
 
     def delay_retry(self, seconds: float) -> None:
         """Move ``not_before`` to this many seconds from now, unless it is later already."""

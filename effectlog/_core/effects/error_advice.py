@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from dataclasses import replace
 from functools import partial
@@ -82,7 +83,16 @@ def _with_next_step(state: CallState, info: ErrorInfo, advice: str) -> ErrorInfo
     whole = {name: f"'{resolve(f'{how} --by YOU{store}')}'" for name, how in _ANSWERS.items()}
     short = {name: f"resolve {how}" for name, how in _ANSWERS.items()}
     line = "effectlog: effect %r of run %s raised %s, and stays in doubt: %s"
-    logger.warning(line, key, run_id, info.type, advice.format_map(whole), extra=state.extra)
+    repeats = state.attempt.task.is_patient and not state.attempt.runtime.is_first("stuck", run_id, key)
+    logger.log(
+        logging.INFO if repeats else logging.WARNING,
+        line,
+        key,
+        run_id,
+        info.type,
+        advice.format_map(whole),
+        extra=state.extra,
+    )
     return replace(info, message=f"{info.message} ({advice.format_map(short)})")
 
 

@@ -11,7 +11,16 @@ from typing import Any
 from msgspec import Struct
 
 from effectlog._base.contract import Destination
-from effectlog._base.model import Applied, DoubtChoice, DoubtRecord, EffectState, NotApplied, Policy, RunState
+from effectlog._base.model import (
+    MODEL_REQUEST,
+    Applied,
+    DoubtChoice,
+    DoubtRecord,
+    EffectState,
+    NotApplied,
+    Policy,
+    RunState,
+)
 from effectlog._base.validation import encode_cursor
 from effectlog._core.clients.stripe_sdk import is_stripe
 from effectlog._core.decorators.registry import effects_named
@@ -126,6 +135,7 @@ def doubt_record(doubt: StoredDoubt, log: RunService) -> DoubtRecord:
         choices=tuple(_choices(doubt, contract, clock)),
         idempotency_key=doubt.idempotency_key,
         correlation_id=doubt.correlation_id,
+        unanswered=effect.open_requests,
     )
 
 
@@ -279,7 +289,7 @@ def _returned(log: RunService, effects: Iterable[EffectRow], name: str) -> Itera
             try:
                 result = decode_to_show(log.codec, effect.result or b"")
                 # An agent stores its framework's form, and accepts any value from a person.
-                if not (isinstance(result, dict) and (name == "agent.model" or "pydantic_ai" in result)):
+                if not (isinstance(result, dict) and (name == MODEL_REQUEST or "pydantic_ai" in result)):
                     yield result
             except DecodingError:
                 yield object()  # This process can't load the result's class.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextvars import Context
+from typing import Any
 
 from effectlog._core.context import RunningAttempt
 from effectlog._core.telemetry import settings
@@ -18,6 +19,7 @@ from effectlog._core.telemetry.settings import (
     configure,
     current_ids,
     harmless,
+    is_sampled,
     trace_id_of,
 )
 from effectlog.store import commands as c
@@ -32,6 +34,8 @@ __all__ = [
     "configure",
     "current_ids",
     "deciding",
+    "fork_sentry_scopes",
+    "is_sampled",
     "leave_out_statements",
     "lost",
     "observe",
@@ -65,11 +69,29 @@ def observe(attempt: ObservedAttempt, *, called: bool = False) -> Observer:
 
 @harmless(None)
 def pass_context(to: Context) -> None:
-    """Give the current OpenTelemetry context to an inner task, which gets no other variable of its caller."""
+    """Give an inner task its caller's OpenTelemetry context and Sentry scopes. It gets no other variable."""
     if "opentelemetry.context" in sys.modules:
         from opentelemetry import context  # noqa: PLC0415
 
         to.run(context.attach, context.get_current())
+    if scopes := _sentry_scopes():
+        to.run(scopes.set_isolation_scope, scopes.get_isolation_scope())
+        to.run(scopes.set_current_scope, scopes.get_current_scope())
+
+
+@harmless(None)
+def fork_sentry_scopes() -> None:
+    """Give this asyncio task Sentry scopes of its own, or its errors would name another run's user."""
+    if scopes := _sentry_scopes():
+        scopes.set_isolation_scope(own := scopes.get_isolation_scope().fork())
+        scopes.set_current_scope(scopes.get_current_scope().fork())
+        own.clear_breadcrumbs()
+
+
+def _sentry_scopes() -> Any:
+    """Return Sentry's class ``Scope``, if the process has loaded an SDK with isolation scopes."""
+    sentry: Any = sys.modules.get("sentry_sdk")
+    return sentry.Scope if hasattr(sentry, "isolation_scope") else None
 
 
 def producing(operation: str, name: str, store: str, attempt: RunningAttempt | None) -> Traced:

@@ -314,6 +314,12 @@ def trace_id_of(run: StoredRun) -> str | None:
     return next(filter(None, map(_trace_id, stored)), None)
 
 
+def is_sampled(run: StoredRun) -> bool:
+    """Whether a sampler has kept any of the run's spans, by the lowest bit of a stored context's flags."""
+    stored = (run.trace, *(attempt.trace for attempt in run.attempts))
+    return any(int(fields_of(one)["traceparent"][-2:], 16) & 1 for one in stored if _trace_id(one))
+
+
 def _trace_id(text: str | None) -> str | None:
     context = _TRACEPARENT.fullmatch(fields_of(text).get("traceparent", ""))
     return None if context is None else context[1]

@@ -8,8 +8,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from types import MappingProxyType
 
-from effectlog._base.model import EffectRecord, ErrorInfo, Waiting
+from effectlog._base.model import DoubtRecord, EffectRecord, EffectState, ErrorInfo, Waiting
 from effectlog._base.printable import counted, moment, one_line
+from effectlog._base.stored_phrases import WITHOUT_OUTCOME
 from effectlog._tools.operator.words import plain
 
 _OURS = re.compile(r"^effectlog\.(?:errors\.)?(\w+)$")
@@ -32,6 +33,16 @@ def error_text(error: ErrorInfo | None) -> str:
 
 def effect_state(effect: EffectRecord) -> str:
     return "in doubt" if effect.in_doubt else str(effect.state) + (" permanently" if effect.final else "")
+
+
+def known_of_requests(doubt: DoubtRecord) -> str:
+    """Count the refused and the unanswered requests apart, in words that follow their total."""
+    refused = doubt.effect.requests - doubt.unanswered
+    return f"{refused:,} not applied, {doubt.unanswered:,} unknown" if refused else "and no outcome is known"
+
+
+def may_have_copies(effect: EffectRecord) -> bool:
+    return effect.state is EffectState.COMPLETED and WITHOUT_OUTCOME in (effect.evidence or "")
 
 
 def why_replayed(effect: EffectRecord) -> str:

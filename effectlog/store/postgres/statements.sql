@@ -1404,12 +1404,12 @@ WITH RECURSIVE names AS (
     SELECT (SELECT pg_catalog.min(r.task) FROM {schema}.runs AS r WHERE r.task > names.task)
     FROM names WHERE names.task IS NOT NULL
 )
-SELECT names.task, pg_catalog.count(*), pg_catalog.min(r.id)
+SELECT names.task, pg_catalog.count(*), pg_catalog.min(r.id), r.error_type
 FROM names, LATERAL (
-    (SELECT id, state, errors FROM {schema}.runs WHERE task = names.task AND state = 'pending'
+    (SELECT id, state, errors, error_type FROM {schema}.runs WHERE task = names.task AND state = 'pending'
      AND created_at <= $1::float8 AND error_type IS NOT NULL ORDER BY created_at LIMIT $2::bigint)
     UNION ALL
-    (SELECT id, state, errors FROM {schema}.runs WHERE task = names.task AND state = 'waiting'
+    (SELECT id, state, errors, error_type FROM {schema}.runs WHERE task = names.task AND state = 'waiting'
      AND created_at <= $1::float8 AND error_type IS NOT NULL ORDER BY created_at LIMIT $2::bigint)
 ) AS r WHERE names.task IS NOT NULL AND (
     SELECT old.outcome <> 'held' AND (
@@ -1418,7 +1418,14 @@ FROM names, LATERAL (
         WHERE run_id = r.id AND number > old.number AND outcome IN ('error', 'timed_out')))
     FROM {schema}.attempts AS old WHERE old.run_id = r.id AND old.ended_at <= $1::float8
     ORDER BY old.number DESC LIMIT 1
-) GROUP BY names.task ORDER BY names.task;
+) GROUP BY names.task, r.error_type ORDER BY names.task, 2 DESC, 3;
+
+-- name: find_copies
+-- This scans the effects. An index would slow down every effect, for a question that is rarely asked.
+SELECT run_id, effect_key FROM {schema}.effects
+WHERE requests > 1 AND state = 'completed' AND finished_at >= $1::float8
+  AND pg_catalog.strpos(evidence, $2::text) > 0
+ORDER BY finished_at DESC LIMIT $3::bigint;
 
 -- name: oldest_doubt
 SELECT pg_catalog.min(e.started_at) FROM {schema}.effects AS e JOIN {schema}.runs AS r ON r.id = e.run_id

@@ -18,6 +18,7 @@ from effectlog._base.model import (
     MarkKind,
     RunState,
 )
+from effectlog._base.stored_phrases import WITHOUT_OUTCOME
 from effectlog.clock import Clock
 from effectlog.store.commands import Subscription
 from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, RunOutline, WorkerRow
@@ -260,10 +261,17 @@ class SqlReads:
     async def count_failing(self) -> dict[str, Failing]:
         """Count, by task, the runs that await a retry or a look-up, and have been failing for a while."""
         rows = await self._rows("count_failing", since=self.clock.wall() - FAILING_AFTER, most=MOST_FAILING)
-        counts = _by_task([row[:2] for row in rows], add)
-        return {
-            task_from(task): Failing(min(counts[task_from(task)], MOST_FAILING), one) for task, _, one in rows
-        }
+        found: dict[str, Failing] = {}
+        for stored, runs, oldest, error in rows:
+            so_far = found.get(task := task_from(stored), Failing(0, oldest))
+            causes = (*so_far.causes, (error, runs, oldest))
+            found[task] = Failing(min(so_far.runs + runs, MOST_FAILING), min(so_far.oldest, oldest), causes)
+        return found
+
+    async def find_copies(self, since: float, most: int) -> list[tuple[str, str]]:
+        """Return the run and key of each effect that has completed after a lost answer, newest first."""
+        rows = await self._rows("find_copies", since=since, phrase=WITHOUT_OUTCOME, most=most)
+        return [(run_id, key) for run_id, key in rows]
 
     async def backlog(self) -> Backlog:
         states = dict(await self._rows("count_open_states"))

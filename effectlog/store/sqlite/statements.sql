@@ -800,7 +800,7 @@ WITH RECURSIVE names(task) AS (
     UNION ALL
     SELECT (SELECT min(task) FROM effectlog_runs WHERE task > names.task) FROM names WHERE names.task IS NOT NULL
 )
-SELECT r.task, count(*), min(r.id)
+SELECT r.task, count(*), min(r.id), r.error_type
 FROM names CROSS JOIN (VALUES ('pending'), ('waiting')) AS wanted CROSS JOIN effectlog_runs AS r
 WHERE r.seq IN (
     SELECT seq FROM effectlog_runs INDEXED BY effectlog_runs_by_task_and_state
@@ -812,7 +812,13 @@ WHERE r.seq IN (
         SELECT count(*) FROM effectlog_attempts
         WHERE run_id = r.id AND number > old.number AND outcome IN ('error', 'timed_out')))
     FROM effectlog_attempts AS old WHERE old.run_id = r.id AND old.ended_at <= :since ORDER BY old.number DESC LIMIT 1
-) GROUP BY r.task ORDER BY r.task;
+) GROUP BY r.task, r.error_type ORDER BY r.task, 2 DESC, 3;
+
+-- name: find_copies
+-- This scans the effects. An index would slow down every effect, for a question that is rarely asked.
+SELECT run_id, effect_key FROM effectlog_effects
+WHERE requests > 1 AND state = 'completed' AND finished_at >= :since AND instr(evidence, :phrase)
+ORDER BY finished_at DESC LIMIT :most;
 
 -- name: oldest_doubt
 SELECT min(e.started_at) FROM effectlog_effects AS e JOIN effectlog_runs AS r ON r.id = e.run_id

@@ -19,7 +19,7 @@ commands:
       promised.attempts, promised.effects, promised.requests, title]
     status: 0
   doctor:
-    object: [aftermath, clock.clock, clock.wall, dead_in_doubt, dead_letters.released.face.shop.fail, dead_undone,
+    object: [aftermath, clock.clock, clock.wall, copies, dead_in_doubt, dead_letters.released.face.shop.fail, dead_undone,
       doubts, failing, held, oldest_doubt_at, paused, paused_destinations, pending, problems, questions, remarks,
       ring, schedules_ahead, states.failed, states.held, states.succeeded, states.waiting, store.bytes, store.sqlite,
       store.store, store.waiting.doubt, store.waiting.rate, store.waiting.signal, store.wal_bytes, store.wal_reset_bug,
@@ -33,7 +33,8 @@ commands:
       effect.attempt, effect.destination, effect.error.message, effect.error.traceback, effect.error.type, effect.evidence,
       effect.final, effect.finished_at, effect.followed_by, effect.in_doubt, effect.key, effect.name, effect.operation_id,
       effect.requests, effect.resolved_by, effect.result, effect.started_at, effect.state, first_request, how_to_ask,
-      idempotency_key, look_error, may_be_alive, next_look, place, policy, repeat, run_id, source, state, task]
+      idempotency_key, look_error, may_be_alive, next_look, place, policy, repeat, run_id, source, state, task,
+      unanswered]
     status: 0
   emit:
     list: [args.order, attempts, correlation_id, created_at, dead_letter, due_at, effects, error, finished_at, id,

@@ -182,6 +182,7 @@ retry:
   --json: [flag, optional, EFFECTLOG_RETRY_JSON]
   --key: [text, optional, EFFECTLOG_RETRY_KEY]
   --message: [text, optional, EFFECTLOG_RETRY_MESSAGE]
+  --now: [flag, optional, EFFECTLOG_RETRY_NOW]
   --parent: [text, optional, EFFECTLOG_RETRY_PARENT]
   --since: [text, optional, EFFECTLOG_RETRY_SINCE]
   --state: [pending, running, waiting, succeeded, failed, cancelled, held, optional, EFFECTLOG_RETRY_STATE]

@@ -171,6 +171,7 @@ def enqueue_all(log: SyncLog) -> None:
         app.collects: ("collected",),
         app.keeps_its_order: ("line-1", "line-2", "line-3"),
         app.keeps_a_status: ("not-found",),
+        app.mails_patiently: ("copied", "hurried"),
         app.diverges: OTHER_WAYS,
     }.items():
         for order in orders:
@@ -200,7 +201,8 @@ def help_the_worker(log: SyncLog) -> None:
     runs.reach("waiting", "answered-last", "unanswered", "asleep", "asked-bank", "parent")
     runs.reach("failed", "undoable", "undone", "down-1", "down-2", "all-down", "collected")
     until(lambda: log.list_runs(parent_id=runs["undone"].id, state="succeeded"))
-    runs.reach("succeeded", "shared")
+    runs.reach("succeeded", "shared", "copied")
+    until(lambda: (error := runs["hurried"].record().error) and "not sent again yet" in error.message)
     runs.reach("waiting", "sharing", "later-values", "paused", "failed-over", "diverged")
     runs.reach("waiting", "line-1", "line-2", "line-3", "not-found")
     until(lambda: (waiting := runs["acme"].record().waiting) and waiting.kind == "signal")
@@ -230,6 +232,7 @@ def leave_the_rest(log: SyncLog) -> None:
     log.approve(runs["approved-last"].id, "payout:approved-last", by="Ada")
     log.reject(runs["rejected-last"].id, "payout:rejected-last", by="Ada", reason="zu teuer")
     runs["retried"].retry()
+    assert command("retry", "--now", runs["hurried"].id).wait() == 0
     runs.reach("failed", "closed")
     log.cancel_runs(state="failed", idempotency_key="closed")
     log.pause(app.paused_one)

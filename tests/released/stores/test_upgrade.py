@@ -92,6 +92,7 @@ ENDS = {
     "acme/step": "'served acme'",
     "line-3": "['line-2', 'line-1']",
     "not-found": "True",
+    "hurried": "'mailed hurried'",
 }
 """What some runs return that had not succeeded when the store was left."""
 

@@ -76,6 +76,7 @@ async def test_every_statement_gets_just_the_parameters_that_it_names(
     await store.set_mark("seen")  # As the check at open does.
     assert not await store.dead_letters(store.clock.wall() + 1)  # As doctor does.
     assert not await store.count_failing()
+    assert not await store.find_copies(0.0, 1)
     assert not await store.failures(1)  # As the page does.
     assert not await store.keys_like("R-1", " ")  # As --key does.
     assert not await store.has_keys("gone")  # As doctor --module does.

@@ -7,41 +7,25 @@ import re
 import shlex
 from itertools import count
 
-import httpx
 import pytest
 from support.moved_time import DAY, HOUR, MINUTE
+from support.on_call import page, terminal
 from support.polling import reported
 from support.telemetry_fixtures import seen
-from support.terminal import Terminal
 
 from effectlog import NotApplied, Retry, SlowDown, durable_task, effect, sleep
 from effectlog._base.model import OUTBOX
 from effectlog._core.telemetry import meters
 from effectlog.clients.failures import NOT_SENT
 from effectlog.destinations import IDEMPOTENT
-from effectlog.ui import asgi
 
-__all__ = ["seen"]
+__all__ = ["seen", "terminal"]
 on_sqlite = pytest.mark.parametrize("store", ["sqlite"], indirect=True)
-
-
-@pytest.fixture
-def terminal(clock, monkeypatch) -> Terminal:
-    """The commands, on the test's moved time."""
-    monkeypatch.setattr("effectlog.store.sqlite.store.SystemClock", lambda: clock)
-    monkeypatch.setattr("effectlog._tools.operator.workers.SILENT_AFTER", DAY)  # Reports take real time.
-    return Terminal(clock.folder, clock.store)
 
 
 async def failing(log) -> dict[str, int]:
     engine = log.run_service.engine
     return {task: one.runs for task, one in (await engine.read(engine.reads.count_failing())).items()}
-
-
-async def page(log, path: str = "/") -> str:
-    transport = httpx.ASGITransport(asgi(log, lambda *_: "ann"))
-    async with httpx.AsyncClient(transport=transport, base_url="http://shop") as client:
-        return (await client.get(path)).raise_for_status().text
 
 
 def task_of(provider, name="job", retry="patient", **options):

@@ -23,6 +23,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from effectlog._base.error_info import text_of, type_name
 from effectlog._base.model import ErrorInfo
 from effectlog._core.attempt.writes import post_mark
 from effectlog._core.clients.failures import GROUPS, groups_of
@@ -61,6 +62,10 @@ def for_caller(
     if refused and after_lost:
         state.not_applied, lost = False, earlier_error(state)
         vars(lost)[REFUSAL] = error  # Not as its cause, which handlers take for proof too.
+        refusal = f"{type_name(type(error))}: {text_of(error)}".rstrip(".: ")
+        state.attempt.errors.raised_again += (
+            (lost, f"a resend of effect {effect.key!r} was refused with {refusal}"),
+        )
         return lost
     # Under the other policies, only a rejected divergence makes use of an earlier error.
     if isinstance(error, Exception) and (not state.binds or state.attempt.task.holds_divergence):

@@ -90,6 +90,7 @@ class Take(Operation[Taken]):
             return
         child, running = host.start_inline_child(claimed, self.task, sent, *caller.callers, *self.callers)
         caller.inline_children += (child,)
+        child.errors.of_inner_runs = caller.errors.of_inner_runs
         try:
             caller.release_inline_children()
             taken.set_result(Taken(outcomes, call))
