@@ -44,7 +44,7 @@ RELEASED = {
     "TOOL_REFUSED": ("fact", "shop/9f/1/pay/refused", ("shop/9f/1/pay",)),
 }
 """Each form's kind, a key as the releases write it, and its fields. If a test fails, put the form back."""
-VERSIONS = {"9405030": "0.1", "9de017a": "0.3", "24a55f9": "0.4", "44b12b4": "0.6"}
+VERSIONS = {"9405030": "0.1", "9de017a": "0.3", "24a55f9": "0.4", "44b12b4": "0.6", "cc49640": "0.7"}
 """Some stored samples, each with the first release that has its format."""
 
 
