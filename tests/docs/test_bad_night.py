@@ -10,7 +10,7 @@ from support.moved_time import HOUR, MINUTE, clock, log
 from support.moved_workers import workers
 from support.on_each_store import store
 from support.platforms import kill
-from support.polling import eventually
+from support.polling import eventually, reported
 from support.reader import is_shown
 from support.snippets import code_blocks
 from support.terminal import Terminal
@@ -57,13 +57,14 @@ async def test_the_page_answers_each_question_after_an_outage_a_bug_and_a_kill(
     await clock.work(log, 20 * MINUTE, step=5 * MINUTE)
     kill(worker.pid)
     worker = workers.start(bad_release)  # Its sign of life isn't twenty minutes old.
+    await reported(log, worker.pid)
 
     reader = Reader(Terminal(tmp_path, clock.store))
     assert reader.types("doctor") == 1
     assert reader.types("show") == reader.types("runs") == 0
     assert reader.types("doctor --since") == 1
     kill(worker.pid)
-    workers.start()
+    await reported(log, workers.start().pid)
     assert reader.types("retry --now") == 0
     await eventually(lambda: len(provider.applied) == 4, timeout=20)  # No pause is that short.
     await join(runs)

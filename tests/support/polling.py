@@ -74,9 +74,12 @@ def eventually_sync(
     return value
 
 
-async def reported(log: EffectLog) -> None:
+async def reported(log: EffectLog, pid: int | None = None) -> None:
     """Wait until other processes can see a worker. A busy worker ends runs before its first status report."""
-    await eventually(lambda: log._engine.read(log._engine.store.workers()))
+    await eventually(
+        lambda: log._engine.read(log._engine.store.workers()),
+        lambda workers: any(pid in (None, worker.pid) for worker in workers),
+    )
 
 
 def _message(read: Callable[..., object], holds: Callable[..., object], timeout: float, last: list[T]) -> str:

@@ -29,7 +29,7 @@ from support.moved_workers import workers
 from support.obedient_user import FIELD, BareShell, User
 from support.on_call import terminal
 from support.platforms import kill
-from support.polling import eventually, eventually_sync
+from support.polling import eventually, eventually_sync, reported
 from support.released_builds import EIGHTH, environment_of
 
 from effectlog import (
@@ -567,6 +567,7 @@ async def test_doctors_retry_now_sends_one_of_the_four_requests(
     provider.go_down("503", outage)
     await log.enqueue(mailing(provider, inner=inner))
     async with log.worker():
+        await reported(log)
         await clock.work(log, 20 * MINUTE, 5 * MINUTE)
         assert len(provider.requests["mail"]) == 3
         assert "not sent again yet" in (await log.list_runs(task="now"))[0].error.message

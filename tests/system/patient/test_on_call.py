@@ -11,6 +11,7 @@ import pytest
 from support.down_provider import UnavailableError
 from support.moved_time import DAY, HOUR, MINUTE
 from support.on_call import page, terminal
+from support.polling import reported
 from support.telemetry_fixtures import seen
 
 from effectlog import Applied, Destination, NotApplied, Retry, durable_task, effect, sleep
@@ -126,6 +127,7 @@ async def test_a_pending_caller_adds_the_words_to_its_inner_runs_error(log, cloc
     provider.go_down("503", 10 * MINUTE)
     run = await log.enqueue(job(body))
     async with log.worker():
+        await reported(log)
         await clock.work(log, 20 * MINUTE, 2.5 * MINUTE)
         record, doctor = await run.record(), terminal.inside("doctor").out
     assert re.fullmatch(rf"run .* failed with .*: 503 \({NOT_YET}\)", record.error.message)
@@ -339,6 +341,7 @@ async def test_an_outage_hides_no_bug(log, clock, provider, terminal):
     provider.go_down("refused", DAY)
     runs = await log.enqueue_many(receipt, [("en",), ("en",), ("de",), ("de",), ("en",)])
     async with log.worker():
+        await reported(log)
         await clock.work(log, 20 * MINUTE, 10 * MINUTE)
         (problem,), html = terminal.inside("doctor", "--json").json["problems"], await page(log)
     named = [("ConnectionRefusedError", "3", runs[0].id), ("KeyError", "2", runs[2].id)]
