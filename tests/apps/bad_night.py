@@ -23,8 +23,8 @@ def send(order: str, greeting: str) -> None:
         response.read()
 
 
-@durable_task(name="receipt", key="order:{order}", retry="patient")
-def receipt(order: str, language: str) -> None:
+@durable_task(name="send_receipt", key="order:{order}", retry="patient")
+def send_receipt(order: str, language: str) -> None:
     send(order, GREETINGS[language])
 
 

@@ -21,11 +21,11 @@ __all__ = ["clock", "log", "provider", "store", "workers"]
 
 
 class Reader:
-    """Types the section's commands in their order, and compares the output."""
+    """Types the page's commands in their order, and compares the output."""
 
     def __init__(self, terminal: Terminal) -> None:
-        section = read_page("operations/monitoring.md").split("## When you are paged")[1].split("\n## ")[0]
-        self.terminal, self.left = terminal, "".join(code_blocks(section, "console")).split("$ ")[1:]
+        blocks = code_blocks(read_page("operations/monitoring.md"), "console")
+        self.terminal, self.left = terminal, "".join(blocks).split("$ ")[1:]
 
     def types(self, begins: str) -> int:
         command, shown = self.left.pop(0).split("\n", 1)
@@ -40,7 +40,7 @@ class Reader:
 async def test_the_page_answers_each_question_after_an_outage_a_bug_and_a_kill(
     log, clock, provider, workers, tmp_path
 ):
-    receipt = durable_task(name="receipt", key="order:{order}")(lambda order, language: None)
+    receipt = durable_task(name="send_receipt", key="order:{order}")(lambda order, language: None)
     workers.program, bad_release = "bad_night.py", os.environ | {"BUG": "1"}
     clock.step_wall(-20 * MINUTE)  # The commands have the real time.
 

@@ -98,7 +98,7 @@ def test_an_earlier_late_result_is_kept_as_evidence_when_another_arrives() -> No
     game, world = follow(Scope(RESEND, 2, 2, left=(1, 0, 0, 0, 0)), story)
     effect = game.ledger.rows.things[world.rows].effect(KEY)
     assert effect.late_result == b'"v1"'
-    assert effect.evidence == 'late outcome of attempt 1: "v0"'
+    assert effect.evidence == '1 earlier request(s) had no outcome\nlate outcome of attempt 1: "v0"'
 
 
 def test_a_lost_answer_to_a_started_record_causes_no_doubt() -> None:
