@@ -126,10 +126,8 @@ def _resumes_soon(working_set: WorkingSet, run_id: str, wait: c.Wait | None) -> 
     """Whether the run waits for a rate limit, a look-up or its turn, and no effect needs an operator."""
     if wait is None:
         return False
-    if wait.kind not in (MarkKind.RATE, MarkKind.DOUBT) and (wait.kind, wait.key) != (
-        MarkKind.RESULT,
-        IN_LINE,
-    ):
+    for_turn = (wait.kind, wait.key) == (MarkKind.RESULT, IN_LINE)
+    if not for_turn and wait.kind not in (MarkKind.RATE, MarkKind.DOUBT):
         return False
     return all(effect.policy is not Policy.HOLD for effect in working_set.unsettled(run_id))
 

@@ -53,7 +53,7 @@ PLANTED = {
     "holds_and_waits._parked: skip if 2": "a limit",
     "holds_and_waits._parked: skip if 5": "a deadline",
     "holds_and_waits._parked: skip if 6": "a deadline",
-    "holds_and_waits._resumes_soon: turn comparison 3": "a doubt that parks",
+    "holds_and_waits._resumes_soon: turn comparison 4": "a doubt that parks",
     "holds_and_waits._undecided: turn comparison": "hold",
     "holds_and_waits.mark: skip if 7": "a signal",
     "holds_and_waits.resume_if_decided: skip if 3": "hold",
