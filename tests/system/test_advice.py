@@ -532,7 +532,7 @@ def test_doctor_names_the_loop_that_a_held_order_stops_and_its_cure_pays_the_oth
 # --- retry --now --------------------------------------------------------------------------------------------
 
 
-def mailing(provider, *, inner: str = "", **options):
+def mailing(provider, *, inner: str = "", before=lambda: None, **options):
     @effect(key="mail", in_doubt="resend")
     def send(name: str = "mail") -> int:
         return provider.call("POST", name)
@@ -541,6 +541,7 @@ def mailing(provider, *, inner: str = "", **options):
 
     @durable_task(**{"name": "now", "retry": "patient"} | options)
     def task(name: str = "mail") -> int:
+        before()
         try:
             return body(name)
         except RunFailed as error:
@@ -564,8 +565,14 @@ def advised_now(terminal) -> list[str]:
 async def test_doctors_retry_now_sends_one_of_the_four_requests(
     log, clock, provider, terminal, inner, outage, end
 ):
+    charges = []
+
+    @effect(key="charge", in_doubt="hold")
+    def charge() -> None:
+        charges.append("charged")
+
     provider.go_down("503", outage)
-    await log.enqueue(mailing(provider, inner=inner))
+    await log.enqueue(mailing(provider, inner=inner, before=charge))
     async with log.worker():
         await reported(log)
         await clock.work(log, 20 * MINUTE, 5 * MINUTE)
@@ -579,6 +586,7 @@ async def test_doctors_retry_now_sends_one_of_the_four_requests(
         await clock.work(log)
     assert (len(provider.requests["mail"]), len(await log.list_runs(state=end)) > 0) == (4, True)
     assert await log.list_runs(state="failed") == []
+    assert charges == ["charged"]
 
 
 @pytest.mark.usefixtures("own_schedules")
