@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import itertools
+import logging
 import weakref
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextvars import ContextVar
@@ -52,6 +53,8 @@ except ImportError as error:
 
 __all__ = ["EffectlogDurability"]
 
+logger = logging.getLogger("effectlog")
+
 _ENVELOPE = "pydantic_ai"
 """Marks a tool's result in the framework's form. Any other value comes from a person or a look-up."""
 _USAGE = "effectlog_usage"
@@ -77,7 +80,8 @@ class EffectlogDurability(durable.BaseDurabilityCapability[AgentDepsT]):
             that lets the provider call an MCP server is held in doubt, unless ``"mcp_server:ID"`` has the
             rule ``"resend"``.
         models: further models that runs may select, by id.
-        event_stream_handler: receives the run's events. Events that it has handled are not replayed.
+        event_stream_handler: receives the run's events as they happen. Events that it has handled are not
+            replayed. In a task, ``run_stream`` gives each answer only once it is recorded, in one piece.
         name: names the agent in keys, in place of the agent's own name. Keep it while runs are unfinished.
 
     Raises:
@@ -111,7 +115,7 @@ class EffectlogDurability(durable.BaseDurabilityCapability[AgentDepsT]):
 
     def get_durable_operation_backend(self) -> durable.DurableOperationBackend[Any]:
         """Return the backend that journals the agent's operations."""
-        return _Backend(self.name, self._tools)
+        return _Backend(self.name, self._tools, self.has_wrap_run_event_stream)
 
     def for_agent(self, agent: AbstractAgent[AgentDepsT, Any]) -> AbstractCapability[AgentDepsT]:
         """Bind to the agent. Its MCP toolsets then report a server's errors apart from lost answers."""
@@ -205,9 +209,10 @@ def _run_of(attempt: Attempt, agent: str, ctx: RunContext[Any]) -> AgentRun:
 class _Backend(durable.DurableOperationBackend[None]):
     agent: str
     tools: Tools
+    has_handler: bool
 
     def bind(self, operation: durable.DurableOperation[Any, Any, Any]) -> Any:
-        return _Operation(operation, self.agent, self.tools)
+        return _Operation(operation, self.agent, self.tools, self.has_handler)
 
     def config_for_tool(self, operation: object, *, tool: object, tool_name: str) -> None:
         """Every tool call comes to ``_Operation``, which knows more about it than the name."""
@@ -226,6 +231,7 @@ class _Operation:
     operation: durable.DurableOperation[Any, Any, Any]
     agent: str
     tools: Tools
+    has_handler: bool
 
     async def __call__(self, params: Any, *, config: object = None) -> Any:  # noqa: ARG002 - the protocol's
         kind = self.operation.operation_id
@@ -242,6 +248,13 @@ class _Operation:
         run = _run_of(attempt, self.agent, ctx)
         options: Mapping[str, Any]
         if isinstance(kind, durable.ModelRequestId):
+            if kind.streaming and not self.has_handler and attempt.runtime.is_first("stream", self.agent):
+                logger.warning(
+                    "effectlog: agent %r gets each streamed answer in one piece, because a task records it "
+                    "first. To see tokens as they arrive, give EffectlogDurability an event_stream_handler=",
+                    self.agent,
+                    extra=attempt.extra,
+                )
             name, keyed = "model", run.model_request()
             native = params.model_request_parameters.native_tools
             servers = [tool.unique_id for tool in native if tool.unique_id.startswith(SERVER)]

@@ -26,9 +26,9 @@ PAPERS = [README, *sorted(DOCS.rglob("*.md")), ROOT / "effectlog" / "llms.txt"]
 TEXTS = {paper: paper.read_text(encoding="utf-8") for paper in PAPERS}
 NEEDS_A_RELEASE = ROOT / "docs" / "operations/upgrading.md"  # test_upgrading.py follows it.
 NEEDS_A_SERVER = ROOT / "docs" / "operations/postgresql.md"  # test_postgresql.py follows it.
-NEEDS_A_BROWSER = ROOT / "docs" / "guides/stripe.md"  # test_stripe.py follows it.
+NEED_A_BROWSER = DOCS / "guides/stripe.md", DOCS / "guides/chat.md"  # test_stripe.py and test_chat.py do.
 NEEDS_AN_OUTAGE = ROOT / "docs" / "operations/monitoring.md"  # test_bad_night.py follows it.
-FOLLOWED_ELSEWHERE = (NEEDS_A_SERVER, NEEDS_A_RELEASE, NEEDS_A_BROWSER, NEEDS_AN_OUTAGE)
+FOLLOWED_ELSEWHERE = (NEEDS_A_SERVER, NEEDS_A_RELEASE, *NEED_A_BROWSER, NEEDS_AN_OUTAGE)
 BLOCKS = [
     pytest.param(code, output_after(code, text), id=f"{paper.name}:{line}")
     for paper, text in TEXTS.items()

@@ -44,8 +44,9 @@ def test_a_reader_pays_in_a_browser_and_the_order_survives_an_outage_and_a_kill(
         tab = playwright.chromium.launch(executable_path=CHROMIUM, args=QUIET).new_page()
 
         def act(prose: str) -> None:
-            (address,) = re.findall(r"<(http://127\.0\.0\.1.*?)>", prose)
-            tab.goto(address)
+            if not (found := re.search(r"<(http://127\.0\.0\.1.*?)>", prose)):
+                return
+            tab.goto(address := found[1])
             for button in re.findall(r"(?<!\*)\*(\w[\w\s]*)\*", prose):
                 tab.get_by_role("button", name=" ".join(button.split())).click()
             tab.wait_for_url(address.removesuffix("/checkout"))

@@ -103,6 +103,10 @@ def test_no_effect_waits_for_a_person_after_a_refused_connection(where: str) -> 
     ]
 
 
+PACED = ("examples/local_model.py", "examples/support_chat.py")
+"""Each has one sleep, which sets a pace: of the tokens, and of the polls for them."""
+
+
 @pytest.mark.parametrize("where", CODE)
 def test_an_example_names_its_keys_and_policies_and_never_sleeps(where: str) -> None:
     tree = ast.parse(CODE[where])
@@ -110,7 +114,7 @@ def test_an_example_names_its_keys_and_policies_and_never_sleeps(where: str) -> 
         for function in decorated(tree, name):
             (decorator,) = (one for one in map(ast.unparse, function.decorator_list) if one.startswith(name))
             assert re.search(option, decorator), function.name
-    assert not {"time.sleep", "asyncio.sleep"} & names(CODE[where])
+    assert len(re.findall(r"\b(?:time|asyncio)\.sleep\b", CODE[where])) == (where in PACED)
 
 
 def imports(code: str) -> set[str]:
@@ -151,7 +155,9 @@ def test_a_call_that_windows_lacks_is_found(code: str) -> None:
 PROVIDED_BY = {
     "effectlog.ui": ".[ui]",
     "effectlog.web": ".[web]",
+    "effectlog.agents.pydantic_ai": ".[pydantic-ai]",
     "effectlog": ".",
+    "pydantic_ai": ".[pydantic-ai]",
     "opentelemetry.trace": ".",
     "opentelemetry.sdk": "opentelemetry-sdk",
     "opentelemetry.proto": "opentelemetry-exporter-otlp-proto-http",

@@ -110,11 +110,13 @@ def _with_free_ports(page: str) -> str:
 def surprises(page: str, folder: Path, act: Callable[[str], None] | None = None) -> Iterator[str]:
     """Follow the page, and yield each command that prints something else than the page shows.
 
-    ``act`` gets the prose before each ``text`` block, and does what it says. The terminal must show the block.
+    ``act`` gets the prose before each block, and does what it says. The terminal must show a ``text`` block.
     """
     page = _with_free_ports(page).replace("/path/to/effectlog", str(ROOT))
     with closing(Shell(folder)) as shell:
         for prose, language, block in re.findall(r"(?ms)(.*?)^```(\w+)\n(.*?)^```", page):
+            if act:
+                act(prose)
             if name := re.match(r"# ([\w/]+\.\w+)\n", block):
                 (folder / name[1]).parent.mkdir(parents=True, exist_ok=True)
                 (folder / name[1]).write_text(block, encoding="utf-8")
@@ -124,8 +126,8 @@ def surprises(page: str, folder: Path, act: Callable[[str], None] | None = None)
                     if not is_shown(output := _typed(shell, command, shown), shown):
                         yield f"$ {command}\n{output}\nbut the page shows:\n{shown}"
             elif language == "text" and act:
-                act(prose)
-                if not is_shown(output := shell.enter("true", partial(is_shown, shown=block)), block):
+                output = shell.enter("true", partial(is_shown, shown=block))
+                if not is_shown(output, block):
                     yield f"{prose}\n{output}\nbut the page shows:\n{block}"
 
 

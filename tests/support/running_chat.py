@@ -1,0 +1,197 @@
+"""``examples/support_chat.py`` under uvicorn, between its stand-ins, which a test can hold up or spoil."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import socket
+import subprocess
+import sys
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import httpx
+import local_model
+import local_shop
+
+from support import ROOT
+from support.moved_time import DAY, MovedTime
+from support.peers import in_thread
+from support.polling import eventually_sync
+from support.terminal import Terminal
+
+ENDS = ("done", "stopped", "failed")
+
+
+class Trap:
+    """Holds up one request until the test lets it go."""
+
+    def __init__(self) -> None:
+        self.place: object = None
+        self._sprung, self._open = threading.Event(), threading.Event()
+
+    def passes(self, place: object) -> None:
+        if place == self.place:
+            self.place = None
+            self._sprung.set()
+            self._open.wait()
+
+    def wait(self) -> None:
+        eventually_sync(self._sprung.is_set)
+
+    def open(self) -> None:
+        self._open.set()
+
+
+class Model(local_model.Model):
+    """It doesn't pause. Its trap's places are ("model", N): after the first delta of request number N."""
+
+    def __init__(self, trap: Trap) -> None:
+        super().__init__()
+        self.trap = trap
+        self.requests: list[list[dict]] = []
+        self.status = 0
+        """With which each request is turned away."""
+        self.cuts = 0
+        """How many more streams end after their first delta."""
+
+    def answer(self, messages):
+        self.requests.append(messages)
+        if self.status:
+            raise local_model.RefusedError(self.status, "Not now.")
+        return super().answer(messages)
+
+    def slowly(self, deltas):
+        number = len(self.requests)
+        yield deltas[0]
+        self.trap.passes(("model", number))
+        if self.cuts:
+            self.cuts -= 1
+            raise ConnectionAbortedError
+        yield from deltas[1:]
+
+    def prompts(self, request: int = -1) -> list[str]:
+        return [message["content"] for message in self.requests[request] if message["role"] == "user"]
+
+
+class Shop(local_shop.Shop):
+    """Its trap's places are ("before", PATH) and ("after", PATH) it has applied a request."""
+
+    def __init__(self, trap: Trap) -> None:
+        super().__init__()
+        self.trap = trap
+        self.requests: Counter[str] = Counter()
+        self.status = 0
+
+    def answer(self, request, fields, key):
+        self.requests[path := request.split("/")[1]] += 1
+        self.trap.passes(("before", path))
+        answer = (self.status, "Not now.") if self.status else super().answer(request, fields, key)
+        self.trap.passes(("after", path))
+        return answer
+
+    @property
+    def refunded(self) -> list[str]:
+        return [order for order, _ in self.refunds.values()]
+
+
+class Server:
+    """One uvicorn, and a customer of the chat "ann.b-1" on it."""
+
+    def __init__(self, chat: Chat, stack: ExitStack) -> None:
+        self._chat = chat
+        # The socket outlives a kill, and queues requests until the next process has started.
+        self._socket = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        self.url = f"http://127.0.0.1:{self._socket.getsockname()[1]}"
+        self.http = stack.enter_context(
+            httpx.Client(base_url=f"{self.url}/chats/ann.b-1/", timeout=100, headers={"Connection": "close"})
+        )
+        self.start()
+        stack.callback(self.kill)
+
+    def start(self) -> None:
+        variables = {
+            "MODEL_URL": f"http://127.0.0.1:{self._chat.model.server_port}/v1",
+            "SHOP_URL": f"http://127.0.0.1:{self._chat.shop.server_port}",
+            "PYDANTIC_AI_NO_VERSION_CHECK": "1",
+            "PYTHONPATH": os.pathsep.join(str(ROOT / name) for name in ("examples", "tests", "tests/apps")),
+        }
+        number = self._socket.fileno()
+        with (self._chat.folder / "output.txt").open("a") as output:
+            self.process = subprocess.Popen(
+                [
+                    sys.executable,
+                    "-m",
+                    "uvicorn",
+                    "moved_chat:app",
+                    f"--fd={number}",
+                    "--timeout-graceful-shutdown=1",
+                ],
+                cwd=self._chat.folder,
+                env=os.environ | variables,
+                pass_fds=[number],
+                stdout=output,
+                stderr=output,
+            )
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def restart(self) -> None:
+        self.kill()
+        self.start()
+
+    def say(self, turn: str, text: str) -> None:
+        self.http.put(f"turns/{turn}", json={"text": text}).raise_for_status()
+
+    def stop(self, turn: str) -> None:
+        self.http.post(f"turns/{turn}/stop").raise_for_status()
+
+    def decide(self, turn: str, *, ok: object) -> int:
+        return self.http.post(f"turns/{turn}/approval", json={"ok": ok}).status_code
+
+    def events(self, turn: str) -> Iterator[dict[str, str]]:
+        with self.http.stream("GET", f"turns/{turn}/events") as response:
+            for line in response.raise_for_status().iter_lines():
+                if line.startswith("data:"):
+                    yield json.loads(line[5:])
+
+    def reach(self, turn: str, status: str = "done") -> str:
+        """Wait for the status, as a reloaded page would, and return the text."""
+        with closing(self.events(turn)) as events:
+            last = next(event for event in events if event["status"] in (status, *ENDS))
+        assert last["status"] == status, self._chat.output
+        return last["text"]
+
+
+class Chat:
+    def __init__(self, folder: Path, stack: ExitStack) -> None:
+        self.folder, self.clock, self._stack = folder, MovedTime(str(folder / "runs.db"), folder), stack
+        self.trap = Trap()
+        self.model = stack.enter_context(in_thread(Model(self.trap)))
+        self.shop = stack.enter_context(in_thread(Shop(self.trap)))
+        stack.callback(self.trap.open)
+
+    def serve(self) -> Server:
+        return Server(self, self._stack)
+
+    @property
+    def output(self) -> str:
+        return (self.folder / "output.txt").read_text(encoding="utf-8")
+
+    def command(self, *words: str):
+        return Terminal(self.folder, self.clock.store).inside(*words)
+
+    def pass_time(self, seconds: float = DAY, step: float = 0.0) -> None:
+        """Move the clock from one due run to the next, for this long or until none is due any more."""
+
+        async def work() -> None:
+            async with asyncio.timeout(150), self.clock.log() as log:
+                await self.clock.work(log, seconds, step)
+
+        asyncio.run(work())
