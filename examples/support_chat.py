@@ -8,6 +8,7 @@ import asyncio
 import os
 import pathlib
 import sqlite3
+import sys
 from collections.abc import AsyncIterable, AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import timedelta
@@ -71,8 +72,7 @@ async def stream(ctx: RunContext[None], events: AsyncIterable[ai.AgentStreamEven
 def history(chat: str, run: str) -> list[ai.ModelMessage]:
     latest = "SELECT messages FROM replies WHERE chat = ? AND run != ? ORDER BY rowid DESC LIMIT 20"
     turns = [ai.ModelMessagesTypeAdapter.validate_json(row[0]) for row in db.execute(latest, [chat, run])]
-    answered = [turn for turn in turns if len(turn) > 1]  # A refused prompt would fail each later turn too.
-    return [message for turn in reversed(answered) for message in ai.repair_messages(turn)]
+    return [message for turn in reversed(turns) for message in ai.repair_messages(turn)]
 
 
 # --- The agent and its tools --------------------------------------------------------------------------------
@@ -84,17 +84,27 @@ agent = Agent(
     capabilities=[EffectlogDurability(tools={"send_mail": "unrecorded"}, event_stream_handler=stream)],
 )
 PAYMENTS = Destination("payments", key_field="Idempotency-Key", retention=24 * 3600)
-TURNED_AWAY, REFUSED = (NOT_SENT, http_status(429)), http_status(400, 404, 422)
+TURNED_AWAY = (NOT_SENT, http_status(429))
 LARGE_REFUND = 10_000
 # One spelling for each order, because a second one would be a second key.
 Order = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9-]{1,64}$", to_lower=True)]
 
 
+class RefusedError(Exception):
+    """The shop's reason, which the model hears."""
+
+
+def text_of(response: httpx.Response) -> str:
+    if response.status_code in (400, 404, 422):
+        raise RefusedError(response.text)
+    return response.raise_for_status().text
+
+
 @agent.tool_plain
-@effect(key=tool_call_key, destination=IDEMPOTENT, final=REFUSED)
-def look_up_order(order: Order) -> str:
+@effect(key=tool_call_key, destination=IDEMPOTENT, not_applied=BaseException, final=RefusedError)
+async def look_up_order(order: Order) -> str:  # A read applies nothing, so a stop may interrupt it.
     """Return the state and the price of an order."""
-    return shop.get(f"/orders/{order}").raise_for_status().text
+    return text_of(await asyncio.to_thread(shop.get, f"/orders/{order}"))
 
 
 @agent.tool_plain
@@ -103,7 +113,7 @@ def look_up_order(order: Order) -> str:
     destination=PAYMENTS,
     own_key=True,
     not_applied=TURNED_AWAY,
-    final=REFUSED,
+    final=RefusedError,
     approval="Refund {cents} cents of order {order}?",
     approval_if=lambda cents, **_: cents > LARGE_REFUND,
     approval_within=timedelta(minutes=15),  # The customer's next messages wait as long.
@@ -111,14 +121,13 @@ def look_up_order(order: Order) -> str:
 def refund(order: Order, cents: PositiveInt) -> str:  # Not async, so that a stop lets the request finish.
     """Refund an order."""
     headers = {"Idempotency-Key": f"refund:{order}"}  # The same in each turn and each chat.
-    response = shop.post("/refunds", json={"order": order, "cents": cents}, headers=headers)
-    return response.raise_for_status().text
+    return text_of(shop.post("/refunds", json={"order": order, "cents": cents}, headers=headers))
 
 
 @durable_task(name="mail", key="{call}", retry="patient")
-@effect(key="mail", in_doubt="hold", not_applied=TURNED_AWAY, final=REFUSED)
+@effect(key="mail", in_doubt="hold", not_applied=TURNED_AWAY, final=RefusedError)
 def mail(call: str, order: str, text: str) -> None:
-    shop.post("/mail", json={"order": order, "text": text}).raise_for_status()
+    text_of(shop.post("/mail", json={"order": order, "text": text}))
 
 
 @agent.tool_plain
@@ -131,19 +140,23 @@ async def send_mail(order: Order, text: str) -> str:
 # --- A turn -------------------------------------------------------------------------------------------------
 
 # A retry would replay the model's recorded mistakes, or resend a refused prompt, and so block the chat.
-HOPELESS = (UnexpectedModelBehavior, UsageLimitExceeded, http_status(400, 413))
+REFUSED_PROMPT = http_status(400, 413)
+HOPELESS = (UnexpectedModelBehavior, UsageLimitExceeded, REFUSED_PROMPT)
 FIVE_HOURS = Retry.patient(max_delay=60, give_up_on=HOPELESS)
 
 
 @durable_task(name="turn", key="{chat}/{turn}", concurrency_key="{chat}", ordered=True, retry=FIVE_HOURS)
 async def answer(chat: str, turn: str, text: str) -> str:
     run = current_attempt().run_id
-    db.execute("INSERT OR IGNORE INTO replies (run, chat, status) VALUES (?, ?, 'thinking')", [run, chat])
+    db.execute("INSERT OR IGNORE INTO replies (run, chat) VALUES (?, ?)", [run, chat])
+    save(status="thinking")
     with capture_run_messages() as messages:
         try:
             return (await agent.run(text, message_history=history(chat, run), run_id=run)).output
         finally:  # A stopped or failed turn may have refunded too, and the model must remember that.
             own = [message for message in messages if message.run_id == run and message.parts]
+            if isinstance(sys.exception(), REFUSED_PROMPT):
+                own.pop()  # The refused message would fail each later turn too.
             save(messages=ai.ModelMessagesTypeAdapter.dump_json(own))
 
 
@@ -203,8 +216,10 @@ async def progress(run: Run[str]) -> dict[str, str]:
     status, text = row or ("queued", "")
     if record.state.ended:
         status = ENDED[record.state]
+    elif any(question.open for question in record.questions):
+        status = "waiting for approval"
     elif record.state == "held":
-        status = "waiting for approval" if any(one.open for one in record.questions) else "waiting for staff"
+        status = "waiting for staff"
     elif record.error and record.state != "running":
         status = "trying again"
     return {"status": status, "text": record.result or text}
@@ -226,8 +241,8 @@ async def stop(run: Turn) -> None:
 
 @app.post("/chats/{chat}/turns/{turn}/approval")
 async def decide(run: Turn, ok: Annotated[StrictBool, Body(embed=True)]) -> None:
-    key = next((one.effect_key for one in (await run.record()).questions if one.open), "none")
     try:
+        (key,) = [question.effect_key for question in (await run.record()).questions if question.open]
         await (log.approve if ok else log.reject)(run.id, key, by="staff")
-    except effectlog.ActionRefused:
-        raise HTTPException(409, "This turn waits for no approval.") from None
+    except (ValueError, effectlog.ActionRefused):
+        raise HTTPException(409, "This turn waits for no approval, or for several.") from None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import itertools
-import logging
 import weakref
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextvars import ContextVar
@@ -13,6 +12,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, ClassVar
 
+from effectlog._base.user_warnings import ALOUD, logger
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.context import attempt_or_none, current_attempt
 from effectlog.agents import recording
@@ -52,8 +52,6 @@ except ImportError as error:
 
 
 __all__ = ["EffectlogDurability"]
-
-logger = logging.getLogger("effectlog")
 
 _ENVELOPE = "pydantic_ai"
 """Marks a tool's result in the framework's form. Any other value comes from a person or a look-up."""
@@ -253,7 +251,7 @@ class _Operation:
                     "effectlog: agent %r gets each streamed answer in one piece, because a task records it "
                     "first. To see tokens as they arrive, give EffectlogDurability an event_stream_handler=",
                     self.agent,
-                    extra=attempt.extra,
+                    extra=attempt.extra | {ALOUD: True},
                 )
             name, keyed = "model", run.model_request()
             native = params.model_request_parameters.native_tools

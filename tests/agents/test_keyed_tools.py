@@ -4,7 +4,7 @@ import pytest
 from support.polling import eventually
 from support.scripted_agents import KINDS, scripted, talk, twice
 
-from effectlog import EffectLog, RunCancelled, durable_task, effect
+from effectlog import EffectLog, RunFailed, durable_task, effect
 
 SENT = []
 
@@ -58,6 +58,6 @@ async def test_a_cancel_leaves_the_tasks_approval_open_or_uses_up_its_key(tmp_pa
         await run.cancel(children=children)
         assert len(await log.list_questions()) == (not children)
         if children:
-            with pytest.raises(RunCancelled):
+            with pytest.raises(RunFailed, match="RunCancelled"):
                 await log.run(talk, "paid")
     assert not SENT

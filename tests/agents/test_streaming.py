@@ -1,5 +1,7 @@
 """Danger: an answer stops streaming inside a task, and nothing tells the developer why."""
 
+import logging
+
 import pytest
 from support.providers import task
 
@@ -44,6 +46,19 @@ async def test_run_stream_waits_for_the_whole_answer_in_a_task_and_says_so_once(
     assert written_before == [0, 3, 3]
     (line,) = lines_in(caplog)
     assert ("'support'" in line, "event_stream_handler=" in line) == (True, True)
+
+
+async def test_the_line_is_printed_where_logging_is_not_configured(log, capsys, monkeypatch):
+    agent = pydantic_agent([])
+
+    async def read() -> None:
+        async with agent.run_stream("Count") as result:
+            await result.get_output()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(logging.root, "handlers", [])
+        await log.run(task(read))
+    assert "in one piece" in capsys.readouterr().err
 
 
 async def test_the_advised_handler_gets_each_token_as_it_is_written(log, caplog):

@@ -111,6 +111,21 @@ def test_markup_stays_text_and_a_message_whose_response_was_lost_is_answered_onc
         assert (shown(tab), tab.title(), len(chat.model.requests)) == ([[markup, markup, ""]], "Support", 1)
 
 
+@in_browser
+@pytest.mark.nightly
+def test_the_page_follows_a_long_answer_and_shows_at_once_that_a_queued_turn_is_stopped(tmp_path):
+    with ExitStack() as stack, new_tab() as tab:
+        tab.set_viewport_size({"width": 300, "height": 400})
+        tab.goto(Chat(tmp_path, stack).serve().url, **LONG)
+        send(tab, "Hello")
+        shown(tab)
+        expect(tab.get_by_label("Your message")).to_be_in_viewport()
+        send(tab, "Refund a-2")
+        send(tab, "Hello again")
+        tab.get_by_role("button", name="Stop").last.click()
+        expect(tab.locator("article output")).to_have_text(["", "waiting for approval", "Stopped."], **LONG)
+
+
 def test_the_code_that_the_page_explains_is_the_chats():
     code = (ROOT / "examples/support_chat.py").read_text(encoding="utf-8")
     (excerpt,) = code_blocks(PAGE, "py")

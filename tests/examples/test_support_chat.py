@@ -10,6 +10,7 @@ import httpx
 import pytest
 from local_model import ABOUT_ME
 from support.moved_time import HOUR, MINUTE
+from support.polling import eventually_sync
 from support.running_chat import Chat
 
 pytestmark = pytest.mark.slow
@@ -96,7 +97,11 @@ def test_a_repeated_turn_is_answered_once_and_bad_input_records_nothing(chat, se
 def test_an_order_is_refunded_once_in_any_turn_and_the_model_hears_of_an_unknown_one(chat, server):
     for turn, order in enumerate(["a-1", "a-1", "b-7"]):
         server.say(str(turn), f"Refund {order}")
-    assert (server.reach("0"), server.reach("1"), "404" in server.reach("2")) == (SMALL, SMALL, True)
+    assert (server.reach("0"), server.reach("1"), "no such order" in server.reach("2")) == (
+        SMALL,
+        SMALL,
+        True,
+    )
     assert (chat.shop.refunded, needs_nobody(chat)) == (["a-1"], True)
 
 
@@ -122,6 +127,18 @@ def test_a_second_message_waits_for_the_approval_through_a_kill_and_stops_no_oth
     assert (chat.model.prompts(), len(chat.model.requests)) == (["Refund a-2", "Hello"], 5)
     assert chat.shop.requests["refunds"] == (end == "approved")
     assert (server.decide("1", ok=True), needs_nobody(chat)) == (409, True)
+
+
+@pytest.mark.nightly
+def test_an_approval_that_could_mean_either_of_two_refunds_is_refused(chat, server):
+    def call(index):
+        function = {"name": "refund", "arguments": json.dumps({"order": f"a-{index}", "cents": 20_000})}
+        return {"index": index, "id": f"c{index}", "type": "function", "function": function}
+
+    chat.model.slowly = lambda _: iter([{"tool_calls": [call(1), call(2)]}])
+    server.say("1", "Refund both")
+    eventually_sync(lambda: len(chat.command("questions", "--json").json) == 2)
+    assert (server.decide("1", ok=True), len(chat.command("questions", "--json").json)) == (409, 2)
 
 
 def test_a_second_message_waits_through_two_hours_of_429(chat, server):
@@ -188,10 +205,22 @@ def test_a_stop_ends_an_answer_and_a_queued_turn_and_the_next_turn_works(chat, s
         "",
         ABOUT_ME,
     ]
-    assert ([request[-1]["content"] for request in chat.model.requests], needs_nobody(chat)) == (
-        ["Hello 1", "Hello 3"],
-        True,
-    )
+    assert (chat.model.prompts(), len(chat.model.requests)) == (["Hello 1", "Hello 3"], 2)
+    assert needs_nobody(chat)
+
+
+def test_a_stop_during_a_slow_or_failing_look_up_leaves_no_doubt(chat, server):
+    chat.trap.place = "before", "orders"
+    server.say("1", "Where is a-1?")
+    chat.trap.wait()
+    server.stop("1")
+    server.reach("1", "stopped")
+    chat.shop.status = 503
+    server.say("2", "Where is a-1?")
+    server.reach("2", "trying again")
+    server.stop("2")
+    server.reach("2", "stopped")
+    assert needs_nobody(chat)
 
 
 def test_a_stop_withdraws_the_approval_and_the_refund_can_be_asked_for_again(chat, server):
@@ -223,7 +252,7 @@ def test_a_stop_lets_the_refund_finish_and_the_model_remembers_it(chat, server):
 
 
 def test_a_cut_stream_is_replaced_by_a_whole_answer(chat, server):
-    chat.model.cuts = 5  # One more than a mail would get.
+    chat.model.cuts = 5
     server.say("1", "Hello")
     assert (needs_nobody(chat), server.reach("1"), len(chat.model.requests)) == (True, ABOUT_ME, 6)
 
@@ -233,6 +262,13 @@ def test_a_refused_prompt_fails_at_once_and_stays_out_of_the_next_turn(chat, ser
         server.say(str(turn), text)
     assert (server.reach("1", "failed"), server.reach("2")) == ("", SMALL)
     assert (chat.model.prompts(), len(chat.model.requests)) == (["Hello", "Refund a-1"], 5)
+
+
+def test_a_refused_tool_result_stays_out_of_the_next_turn_too(chat, server):
+    chat.shop.answer = lambda *_: (200, "The buyer's note is forbidden.")
+    server.say("1", "Where is a-1?")
+    server.say("2", "Hello")
+    assert (server.reach("1", "failed"), server.reach("2")) == ("", ABOUT_ME)
 
 
 def test_a_model_that_keeps_making_a_mistake_fails_only_its_turn(chat, server):
