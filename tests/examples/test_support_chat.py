@@ -257,6 +257,19 @@ def test_a_cut_stream_is_replaced_by_a_whole_answer(chat, server):
     assert (needs_nobody(chat), server.reach("1"), len(chat.model.requests)) == (True, ABOUT_ME, 6)
 
 
+@pytest.mark.nightly
+def test_a_turn_whose_requests_keep_timing_out_waits_until_staff_resolve_its_doubt(chat, server):
+    chat.model.status = 504
+    server.say("1", "Hello")
+    chat.pass_time(2 * HOUR, step=10 * MINUTE)
+    server.reach("1", "waiting for staff")
+    chat.model.status = 0
+    (doubt,) = chat.command("doubts", "--json").json
+    key = doubt["effect"]["key"]
+    assert chat.command("resolve", doubt["run_id"], key, "--not-applied", "--by", "ann").code == 0
+    assert (needs_nobody(chat), server.reach("1"), len(chat.model.requests)) == (True, ABOUT_ME, 13)
+
+
 def test_a_refused_prompt_fails_at_once_and_stays_out_of_the_next_turn(chat, server):
     for turn, text in enumerate(["Hello", "Something forbidden", "Refund a-1"]):
         server.say(str(turn), text)
