@@ -88,7 +88,10 @@ TROUBLES = {
 
 
 @pytest.mark.gate_runs(
-    "*-sqlite-*-2h", "pydantic-ai-postgres-openai-*-3min", "langchain-postgres-anthropic-[45]*-2h"
+    "pydantic-ai-sqlite-openai-*-2h",
+    "langchain-sqlite-anthropic-*-2h",
+    "langchain-sync-sqlite-openai-[4t]*-2h",
+    "pydantic-ai-postgres-openai-[45]*-3min",
 )
 @pytest.mark.parametrize("length", FREE, ids=["3min", "2h"])
 @pytest.mark.parametrize("trouble", TROUBLES)
@@ -137,6 +140,7 @@ async def test_an_error_event_of_the_responses_api_leaves_no_doubt(log, clock, s
     assert (code in record.error.message, of_model(record).in_doubt) == (True, False)
 
 
+@pytest.mark.gate_runs("*-answered-*", "langchain-sync-*")
 @on_sqlite
 @pytest.mark.parametrize("length", FREE, ids=["answered", "resolved"])
 async def test_a_billed_request_is_no_copy(kind, log, clock, server, length):

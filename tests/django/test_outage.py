@@ -16,7 +16,7 @@ def store(request: pytest.FixtureRequest) -> dict[str, str]:
     return {"POSTGRES": request.getfixturevalue("postgres_database")} if request.param == "postgres" else {}
 
 
-@pytest.mark.gate_runs("sqlite-unavailable", "postgres-timeouts", "sqlite-under_resend")
+@pytest.mark.gate_runs("sqlite-unavailable", "sqlite-under_resend")
 @pytest.mark.parametrize(
     "case",
     ["unavailable", "timeouts", "under_resend", "two_workers", pytest.param("long_backlog", marks=LONG)],
@@ -29,6 +29,7 @@ def test_only_doubts_pause_and_only_the_outbox(tmp_path: Path) -> None:
     check(tmp_path, "not an_hour and not modules", OUTAGE)
 
 
+@pytest.mark.gate_runs("postgres")
 def test_a_pause_stops_only_the_modules_with_a_doubt(tmp_path: Path, store: dict[str, str]) -> None:
     check(tmp_path, "modules and not 15_modules", OUTAGE, **store)
 

@@ -35,6 +35,7 @@ class Reader:
         return done.code
 
 
+@pytest.mark.gate_runs("sqlite")
 @pytest.mark.slow
 @pytest.mark.usefixtures("own_schedules")
 async def test_the_page_answers_each_question_after_an_outage_a_bug_and_a_kill(

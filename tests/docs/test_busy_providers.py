@@ -120,6 +120,7 @@ def mails(scene: Scene, destination: Destination | None, count: int, dead: str =
     scene.log.sync.enqueue_many(patient(mail, concurrency=1), [(f"to{number}",) for number in range(count)])
 
 
+@pytest.mark.gate_runs("with")
 @pytest.mark.parametrize(
     ("breaker", "end"), [("None", "held"), (BREAKER, "succeeded")], ids=["without", "with"]
 )

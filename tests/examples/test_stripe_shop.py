@@ -327,7 +327,7 @@ def network_of(shop: Shop, request: str):
     return shop.to_warehouse if request == SHIP else shop.to_stripe
 
 
-@pytest.mark.gate_runs("*-refuses", "order-*-503", "invoice-*")
+@pytest.mark.gate_runs("order-*-503", "two tabs-*-refuses", "invoice-*-429")
 @pytest.mark.parametrize("outage", ["refuses", "503", "429"])
 @pytest.mark.parametrize(
     ("job", "provider"),
@@ -379,7 +379,7 @@ REQUESTS = {
 }
 
 
-@pytest.mark.gate_runs("*-after", "confirm-*", "ship-lost")
+@pytest.mark.gate_runs("confirm-*", "ship-after", "refund-after")
 @pytest.mark.parametrize("fault", ["before", "after", "lost"])
 @pytest.mark.parametrize("name", REQUESTS)
 def test_a_kill_in_a_request_or_its_lost_answer_changes_no_count(shop: Shop, name: str, fault: str) -> None:

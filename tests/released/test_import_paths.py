@@ -131,6 +131,7 @@ REDEFINED = {
 """What had changed by the third build, which holds: telemetry's hooks, and ``EffectLog.administration``."""
 
 
+@pytest.mark.gate_runs(*RELEASES[:2], RELEASES[-1])
 @pytest.mark.slow
 @pytest.mark.history
 @pytest.mark.parametrize("build", RELEASES)

@@ -50,12 +50,14 @@ def played(build: str, folder: Path, kind: str, *cases: str) -> dict[str, str]:
     }
 
 
+@pytest.mark.gate_runs("today-*")
 @pytest.mark.parametrize("build", ["0.6", "today"])
 def test_each_program_ends_as_the_table_says(kind: str, build: str, tmp_path: Path) -> None:
     expected = SAME | {case: ends[build == "today"] for case, ends in CHANGED.items()}
     assert played(build, tmp_path, kind, *expected) == expected
 
 
+@pytest.mark.gate_runs("pydantic-ai")
 def test_a_withheld_run_goes_on_at_once_and_a_held_one_after_its_decision(kind: str, tmp_path: Path) -> None:
     begun = played("0.6", tmp_path, kind, "withheld:begin", "held:begin")
     assert [*begun.values()] == ["pending 3 doubt", "held 4 doubt"]
@@ -63,6 +65,7 @@ def test_a_withheld_run_goes_on_at_once_and_a_held_one_after_its_decision(kind: 
     assert [*ended.values()] == ["succeeded 2 refund", "succeeded 2 resolved refund"]
 
 
+@pytest.mark.gate_runs("langchain")
 def test_a_run_with_many_timeouts_is_held_after_a_rollback(kind: str, tmp_path: Path) -> None:
     assert [*played("today", tmp_path, kind, "billed:begin").values()] == ["pending 11 doubt"]
     assert [*played("0.6", tmp_path, kind, "billed:end").values()] == ["succeeded 2 resolved refund"]

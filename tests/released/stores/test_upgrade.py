@@ -126,6 +126,7 @@ def app(own_schedules: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     del sys.modules["compat_app"]
 
 
+@pytest.mark.gate_runs("* sqlite", f"{FIRST} postgres", f"{SECOND} postgres", f"{LATEST} postgres")
 def test_every_run_is_read_as_it_was(sample: Path, store: str, app: Any) -> None:
     with EffectLog(store, fingerprint_secret=app.SECRET) as opened:
         assert differences(expected(sample), contents(opened.sync)) == {}

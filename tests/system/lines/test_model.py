@@ -117,7 +117,7 @@ class Schedule:
 
 
 @pytest.mark.slow
-@pytest.mark.gate_runs("*-[0-3]")
+@pytest.mark.gate_runs("sqlite-[0-3]", "postgres-[01]")
 @pytest.mark.parametrize("seed", range(30))
 async def test_a_random_schedule_agrees_with_the_model(log, clock, seed):
     play = Schedule(log, clock, seed)
