@@ -89,9 +89,9 @@ TROUBLES = {
 
 @pytest.mark.gate_runs(
     "pydantic-ai-sqlite-openai-*-2h",
-    "langchain-sqlite-anthropic-*-2h",
-    "langchain-sync-sqlite-openai-[4t]*-2h",
-    "pydantic-ai-postgres-openai-[45]*-3min",
+    "langchain-sqlite-anthropic-[4crt]*-2h",
+    "langchain-sync-sqlite-openai-429-2h",
+    "pydantic-ai-postgres-openai-504-3min",
 )
 @pytest.mark.parametrize("length", FREE, ids=["3min", "2h"])
 @pytest.mark.parametrize("trouble", TROUBLES)
@@ -179,6 +179,7 @@ async def test_an_error_is_not_judged_by_the_one_that_the_task_is_handling(kind,
     assert [one.in_doubt for one in record.effects] == [False, True]
 
 
+@pytest.mark.gate_runs("langchain-sync-*")
 @on_sqlite
 async def test_an_error_status_begins_the_twelve_and_the_hour_anew(kind, log, clock, server):
     server.next = [*["504"] * 10, "429", *["504"] * 12]
@@ -444,6 +445,7 @@ async def test_a_person_supplies_the_answer_or_starts_the_undo(
 # --- Tools at the provider ----------------------------------------------------------------------------------
 
 
+@pytest.mark.gate_runs("*-hold-*", "langchain-sync-*")
 @on_sqlite
 @pytest.mark.parametrize(("rule", "requests"), [("hold", 1), ("resend", 4)])
 async def test_a_request_with_an_mcp_server_gets_no_more_copies(kind, log, clock, server, rule, requests):
@@ -456,6 +458,7 @@ async def test_a_request_with_an_mcp_server_gets_no_more_copies(kind, log, clock
 # --- A cancel and a kill ------------------------------------------------------------------------------------
 
 
+@pytest.mark.gate_runs("*-sqlite-*", "pydantic-ai-postgres-resend")
 @pytest.mark.parametrize("earlier", [[], ["504"]], ids=["first", "resend"])
 async def test_a_cancel_during_the_request_needs_no_person(kind, log, clock, server, earlier, tmp_path):
     server.next = [*earlier, "hang"]
@@ -489,7 +492,7 @@ async def test_a_cancel_between_attempts_leaves_the_doubt_of_a_timeout(kind, log
     assert ((await run.record()).state, len(await log.list_doubts())) == ("cancelled", 1)
 
 
-@pytest.mark.gate_runs("pydantic-ai-postgres", "langchain-sqlite")
+@pytest.mark.gate_runs("langchain-sqlite")
 async def test_a_worker_finishes_after_kills_and_two_hours_of_429(kind, log, clock, server, tmp_path):
     sdk_model(kind, "openai", server)  # It skips if the framework is missing.
     words = [clock.store, tmp_path, kind, str(server.server_port)]

@@ -14,6 +14,7 @@ __all__ = ["store"]
 CHILDREN = 300
 
 
+@pytest.mark.gate_runs("sqlite")
 @pytest.mark.slow
 def test_no_view_reads_the_parents_records_for_a_child(store: str) -> None:
     found = costs(store, CHILDREN)

@@ -62,6 +62,7 @@ async def fail(log, orders, *how: str) -> None:
     await asyncio.gather(*map(one, orders))
 
 
+@pytest.mark.gate_runs("sqlite")
 async def test_any_number_of_declines_passes_and_hides_no_half_done_order(there) -> None:
     async with there.log() as log:
         await fail(log, [0], "declined", "reserve")

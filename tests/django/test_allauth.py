@@ -271,6 +271,7 @@ def test_a_failed_view_sends_nothing_if_it_rolls_back(site: Site, visitors: list
     assert_delivered(inboxes, committed, tries=1, copies=1)
 
 
+@pytest.mark.gate_runs("sqlite")
 def test_mail_waits_with_a_warning_until_a_worker_starts(
     built_site: Path, tmp_path: Path, database: str, request: pytest.FixtureRequest
 ) -> None:

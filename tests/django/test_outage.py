@@ -29,7 +29,7 @@ def test_only_doubts_pause_and_only_the_outbox(tmp_path: Path) -> None:
     check(tmp_path, "not an_hour and not modules", OUTAGE)
 
 
-@pytest.mark.gate_runs("postgres")
+@pytest.mark.gate_runs("sqlite")
 def test_a_pause_stops_only_the_modules_with_a_doubt(tmp_path: Path, store: dict[str, str]) -> None:
     check(tmp_path, "modules and not 15_modules", OUTAGE, **store)
 

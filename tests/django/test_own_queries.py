@@ -111,6 +111,7 @@ FIRST_MAILS = {
 }
 
 
+@pytest.mark.gate_runs("*-True", "atomic-False")
 @pytest.mark.parametrize("is_a_store", [True, False])
 @pytest.mark.parametrize("place", FIRST_MAILS)
 def test_a_first_mail_beside_a_lock_is_stored(database: Path, place: str, is_a_store: bool) -> None:

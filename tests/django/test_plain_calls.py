@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     from django_project import Project
 
 
+@pytest.mark.gate_runs("sqlite")
 @pytest.mark.slow
 @pytest.mark.parametrize("database", ["sqlite", "postgres"])
 def test_the_projects_tests_need_no_preparation(project: Project, database: str) -> None:

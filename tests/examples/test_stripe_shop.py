@@ -242,6 +242,7 @@ def test_a_decline_is_tried_again_after_three_days_with_that_days_card(shop: Sho
     assert (shop.state(INVOICE), shop.to_stripe.count(CONFIRM)) == ("paid", 2)
 
 
+@pytest.mark.gate_runs("cus_joe-*", "deleted-*")
 @pytest.mark.parametrize(
     ("customer", "confirmations"), [("cus_eve", 3), ("cus_joe", 0), ("cus_ann", 3), ("deleted", 1)]
 )
@@ -349,6 +350,7 @@ def test_a_job_finishes_after_its_provider_was_down_for_ten_minutes(
     assert (shop.stripe.charged, shop.stripe.refunded, shop.warehouse.shipped, shop.mails) == ENDS[job]
 
 
+@pytest.mark.gate_runs("order")
 @pytest.mark.parametrize("job", ["order", "decline"])
 def test_a_mail_is_sent_once_after_its_server_was_down_for_ten_minutes(shop: Shop, job: str) -> None:
     shop.mail_server.close()
@@ -397,6 +399,7 @@ def test_a_kill_in_a_request_or_its_lost_answer_changes_no_count(shop: Shop, nam
     assert network.count(request) == (1 if name == "confirm" and fault != "before" else 2)
 
 
+@pytest.mark.gate_runs("order")
 @pytest.mark.parametrize("job", ["order", "invoice", "decline"])
 def test_a_kill_in_a_mail_costs_one_copy_of_it(shop: Shop, job: str) -> None:
     shop.start_mail_server(SILENCE)

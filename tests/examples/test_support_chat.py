@@ -156,7 +156,7 @@ def test_a_second_message_waits_through_two_hours_of_429(chat, server):
     assert (chat.shop.requests, needs_nobody(chat)) == ({"orders": 1, "refunds": 1}, True)
 
 
-@pytest.mark.gate_runs("model-3", "after-refunds")
+@pytest.mark.gate_runs("after-refunds")
 @pytest.mark.parametrize(
     ("where", "which"),
     [*(("model", n) for n in (1, 2, 3)), ("after", "orders"), ("before", "refunds"), ("after", "refunds")],

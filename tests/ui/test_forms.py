@@ -155,6 +155,7 @@ async def test_a_damaged_form_is_refused_and_changes_no_run(log: EffectLog, desk
     assert (await pending.record()).state == "pending"
 
 
+@pytest.mark.gate_runs("postgres")
 @pytest.mark.parametrize("store", ["sqlite", "postgres"], indirect=True)
 async def test_a_malformed_link_causes_no_server_error(log: EffectLog, desk: Desk) -> None:
     run = await log.enqueue(greet, "Ann")

@@ -118,6 +118,7 @@ async def test_no_record_overtakes_an_outcome_that_is_tried_again(
     assert store.kinds(run.id) == expected
 
 
+@pytest.mark.gate_runs("thread-sync", "loop-async")
 @FORMS
 async def test_a_run_does_not_end_over_an_outcome_that_was_never_recorded(
     store: FailingStore, task: Any, monkeypatch: pytest.MonkeyPatch
@@ -239,6 +240,7 @@ async def atask() -> str:
         let_go.set()
 
 
+@pytest.mark.gate_runs("loop-sync", "thread-async")
 @pytest.mark.parametrize("form", [task, atask], ids=["sync", "async"])
 async def test_an_effect_call_is_let_go_when_its_lease_ends(store: FailingStore, form: Any) -> None:
     calls.clear()

@@ -58,6 +58,7 @@ async def busy() -> None:
         await await_point()
 
 
+@pytest.mark.gate_runs("*-[13579]")
 @pytest.mark.parametrize("point", range(1, AWAITS))
 @pytest.mark.parametrize("how", ["cancel", "release"])
 async def test_cancelled_at_any_await(

@@ -50,7 +50,7 @@ def played(build: str, folder: Path, kind: str, *cases: str) -> dict[str, str]:
     }
 
 
-@pytest.mark.gate_runs("today-*")
+@pytest.mark.gate_runs("today-pydantic-ai")
 @pytest.mark.parametrize("build", ["0.6", "today"])
 def test_each_program_ends_as_the_table_says(kind: str, build: str, tmp_path: Path) -> None:
     expected = SAME | {case: ends[build == "today"] for case, ends in CHANGED.items()}

@@ -132,7 +132,7 @@ def test_every_run_is_read_as_it_was(sample: Path, store: str, app: Any) -> None
         assert differences(expected(sample), contents(opened.sync)) == {}
 
 
-@pytest.mark.gate_runs("* sqlite", f"{FIRST} postgres", f"{LATEST} postgres")
+@pytest.mark.gate_runs("* sqlite", f"{LATEST} postgres")
 def test_a_known_key_returns_its_stored_run_and_a_purged_key_makes_a_new_one(store: str, app: Any) -> None:
     tasks = {name: task for task in vars(app).values() if isinstance(task, Task) for name in task.spec.names}
     with EffectLog(store, fingerprint_secret=app.SECRET) as opened:
@@ -152,6 +152,7 @@ def test_a_known_key_returns_its_stored_run_and_a_purged_key_makes_a_new_one(sto
         assert log.enqueue(app.buy.with_options(idempotency_key="purged"), "purged").created
 
 
+@pytest.mark.gate_runs("* sqlite", f"{LATEST} postgres")
 @pytest.mark.parametrize("sample", WITH_CONTEXT, ids=name_of)
 def test_a_stored_failure_keeps_its_fields_and_its_tenant(store: str, app: Any) -> None:
     with EffectLog(store, fingerprint_secret=app.SECRET):
@@ -164,6 +165,7 @@ def test_a_stored_failure_keeps_its_fields_and_its_tenant(store: str, app: Any) 
     assert raised.value.code == "run of acme"
 
 
+@pytest.mark.gate_runs("* sqlite", f"{LATEST} postgres")
 @pytest.mark.parametrize("sample", WITH_PAUSES, ids=name_of)
 def test_a_pause_and_the_kept_keys_still_hold(store: str, app: Any) -> None:
     with EffectLog(store, fingerprint_secret=app.SECRET) as opened:

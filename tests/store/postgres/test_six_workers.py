@@ -186,6 +186,7 @@ async def test_a_worker_of_an_earlier_build_gets_work_and_is_taken_over(
         await fleet.drain("restarted")
 
 
+@pytest.mark.nightly  # The gate checks the guarantees and the fleet apart.
 @pytest.mark.timeout(240)
 async def test_the_store_gives_every_guarantee_while_its_fleet_recovers(
     postgres_database: str, tmp_path: Path

@@ -425,6 +425,7 @@ async def test_a_delayed_run_is_refused_and_the_advised_task_stops_no_line(log, 
     assert chats.answered == ["hello", "reminder"]
 
 
+@pytest.mark.gate_runs("sqlite-*")
 @pytest.mark.parametrize("fails", [LookupError, TimeoutError], ids=["refused", "held"])
 async def test_the_advised_inner_task_is_undone_before_the_next_run_begins(log, clock, fails):
     done = []

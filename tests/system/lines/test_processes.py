@@ -29,6 +29,7 @@ def arrived(provider, order):
     return [int(path.partition("/")[2]) for _, path in requests if path.startswith(order)]
 
 
+@pytest.mark.gate_runs("sqlite")
 async def test_a_run_that_was_killed_in_its_request_keeps_the_turn(log, clock, provider, workers):
     runs = await lines(log, workers, "a", 3)
     for requests in (1, 2):  # After two crashes, a run goes to the back of the queue.

@@ -128,6 +128,7 @@ async def test_two_workers_send_no_more_than_one(log, clock, world):
     assert ([(await run.record()).state for run in runs], world.counts) == (["held"] * 3, {"mail": 12})
 
 
+@pytest.mark.gate_runs("sqlite-*")
 @pytest.mark.parametrize("jump", [-DAY, DAY], ids=["back", "forward"])
 async def test_a_clock_that_jumps_adds_no_copy(log, clock, world, jump):
     send = world.effect("mail", TimeoutError)
@@ -315,7 +316,7 @@ async def test_an_inner_task_outlasts_an_outage(log, clock, world, kind, depth):
     assert (record.state, world.counts) == ("succeeded", {"mail": 9})
 
 
-@pytest.mark.gate_runs("sqlite-caller-*", "sqlite-ignore-1", "postgres-caller-1")
+@pytest.mark.gate_runs("sqlite-*-1")
 @pytest.mark.parametrize("depth", [1, 2])
 @pytest.mark.parametrize("kind", ["caller", "ignore"])
 async def test_an_inner_task_has_its_callers_limit(log, clock, world, kind, depth):

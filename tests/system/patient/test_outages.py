@@ -58,7 +58,7 @@ def expected(kind: str, outage: str, length: int) -> tuple[str, int]:
 
 
 @pytest.mark.slow
-@pytest.mark.gate_runs("sqlite-*-1min", "sqlite-*-2h", "postgres-timeouts-10min", "postgres-429-10min")
+@pytest.mark.gate_runs("sqlite-*-1min", "sqlite-timeouts-2h", "sqlite-503-2h", "postgres-429-10min")
 @pytest.mark.parametrize("length", LENGTHS)
 @pytest.mark.parametrize("outage", ["refused", "429", "503", "timeouts"])
 async def test_each_kind_of_effect_ends_as_its_rule_says(log, clock, provider, outage, length):

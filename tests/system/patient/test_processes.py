@@ -54,6 +54,7 @@ async def test_a_kill_in_each_request_counts_as_no_answer(log, clock, provider, 
     assert provider.applied == {"mail": 4}
 
 
+@pytest.mark.gate_runs("sqlite")
 async def test_a_declared_429_costs_no_copy_and_ends_no_doubt_of_a_kill(log, clock, provider, workers):
     provider.go_down("killed", HOUR)
     run = await log.enqueue(declared("busy"))

@@ -90,7 +90,7 @@ def execute(tmp_path: Path):
     return execute
 
 
-@pytest.mark.gate_runs("*-sqlite-140:200", "*-postgres-200:215")
+@pytest.mark.gate_runs("*-sqlite-140:200")
 @pytest.mark.parametrize(("mode", "store", "seeds"), PINNED + NIGHTLY)
 def test_no_program_pays_twice_unannounced_or_hangs(execute, mode: Mode, store: str, seeds: str) -> None:
     report = execute(seeds, f"--mode={mode}", f"--store={store}")
@@ -135,7 +135,7 @@ def is_sequential(program: Program) -> bool:
     return program.executed_by != "two callers" and not any(find(program, Gather | Enqueue))
 
 
-@pytest.mark.gate_runs("*-sqlite-*")
+@pytest.mark.gate_runs("reject-sqlite-*")
 @pytest.mark.parametrize(("mode", "store", "seeds"), LENT_PINNED)
 def test_changing_values_cause_no_second_way(execute, mode: Mode, store: str, seeds: range) -> None:
     chosen = [str(seed) for seed in seeds if is_sequential(draw_lending(seed))]

@@ -139,6 +139,9 @@ async def settle(log: EffectLog, run: Run[Any], first: str) -> None:
         found.append("transfer bob")
 
 
+@pytest.mark.gate_runs(
+    "sqlite-timeout-*", "sqlite-*-question-*", "sqlite-*-doubt-*", "postgres-wait_for-*-alone"
+)
 @pytest.mark.slow
 @pytest.mark.parametrize("beside", [False, True], ids=["alone", "beside a request"])
 @pytest.mark.parametrize("first", FIRST)
