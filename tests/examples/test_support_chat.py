@@ -24,22 +24,21 @@ ENDED = ("succeeded", "cancelled")
 @pytest.fixture
 def chat(tmp_path):
     with ExitStack() as stack:
-        yield (running := Chat(tmp_path, stack))
-    for complaint in ("EffectLogWarning", "Exception in ASGI application", "in one piece"):
-        assert complaint not in running.output
+        yield Chat(tmp_path, stack)
 
 
 @pytest.fixture
 def server(chat):
-    return chat.serve()
+    yield (running := chat.serve())
+    for complaint in ("EffectLogWarning", "Exception in ASGI application", "in one piece"):
+        assert complaint not in running.output
 
 
 def needs_nobody(chat):
     chat.pass_time()
     report = chat.command("doctor", "--json")
-    is_moved = (
-        chat.clock.wall() > time.time() + 1
-    )  # The command has the real time, and reports the difference.
+    # The command has the real time, and reports the difference.
+    is_moved = chat.clock.wall() > time.time() + 1
     unfinished = [run for run in chat.command("runs", "--json").json if run["state"] not in ENDED]
     return (is_moved or report.code == 0) and not (unfinished or chat.command("doubts", "--json").json)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import closing
 from datetime import UTC, datetime
@@ -83,6 +84,15 @@ class MovedTime(SystemClock):
             if self.wall() >= end:
                 return
             self.advance(max(0.0, min(max(min(due) - self.wall(), step), end - self.wall())))
+
+    def pass_time(self, seconds: float, step: float = 0.0) -> None:
+        """Like ``work``, for a sync test whose workers are other processes."""
+
+        async def work() -> None:
+            async with asyncio.timeout(150), self.log() as log:  # A run that never ends fails the test.
+                await self.work(log, seconds, step)
+
+        asyncio.run(work())
 
     async def _due_times(self, log: EffectLog) -> list[float]:
         """Return the present and when each unfinished run is due, or nothing while a worker has work."""

@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-import os
-import socket
-import subprocess
-import sys
 import threading
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-import httpx
 import local_model
 import local_shop
 
-from support import ROOT
 from support.moved_time import DAY, MovedTime
 from support.peers import in_thread
 from support.polling import eventually_sync
+from support.running_example import RunningExample
 from support.terminal import Terminal
 
 ENDS = ("done", "stopped", "failed")
@@ -99,52 +93,17 @@ class Shop(local_shop.Shop):
         return [order for order, _ in self.refunds.values()]
 
 
-class Server:
+class Server(RunningExample):
     """One uvicorn, and a customer of the chat "ann.b-1" on it."""
 
     def __init__(self, chat: Chat, stack: ExitStack) -> None:
-        self._chat = chat
-        # The socket outlives a kill, and queues requests until the next process has started.
-        self._socket = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        self.url = f"http://127.0.0.1:{self._socket.getsockname()[1]}"
-        self.http = stack.enter_context(
-            httpx.Client(base_url=f"{self.url}/chats/ann.b-1/", timeout=100, headers={"Connection": "close"})
-        )
-        self.start()
-        stack.callback(self.kill)
-
-    def start(self) -> None:
         variables = {
-            "MODEL_URL": f"http://127.0.0.1:{self._chat.model.server_port}/v1",
-            "SHOP_URL": f"http://127.0.0.1:{self._chat.shop.server_port}",
+            "MODEL_URL": f"http://127.0.0.1:{chat.model.server_port}/v1",
+            "SHOP_URL": f"http://127.0.0.1:{chat.shop.server_port}",
             "PYDANTIC_AI_NO_VERSION_CHECK": "1",
-            "PYTHONPATH": os.pathsep.join(str(ROOT / name) for name in ("examples", "tests", "tests/apps")),
         }
-        number = self._socket.fileno()
-        with (self._chat.folder / "output.txt").open("a") as output:
-            self.process = subprocess.Popen(
-                [
-                    sys.executable,
-                    "-m",
-                    "uvicorn",
-                    "moved_chat:app",
-                    f"--fd={number}",
-                    "--timeout-graceful-shutdown=1",
-                ],
-                cwd=self._chat.folder,
-                env=os.environ | variables,
-                pass_fds=[number],
-                stdout=output,
-                stderr=output,
-            )
-
-    def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
-
-    def restart(self) -> None:
-        self.kill()
-        self.start()
+        arguments = ["moved_chat:app", "--timeout-graceful-shutdown=1"]
+        super().__init__(chat.folder, stack, arguments, variables, "/chats/ann.b-1/")
 
     def say(self, turn: str, text: str) -> None:
         self.http.put(f"turns/{turn}", json={"text": text}).raise_for_status()
@@ -165,7 +124,7 @@ class Server:
         """Wait for the status, as a reloaded page would, and return the text."""
         with closing(self.events(turn)) as events:
             last = next(event for event in events if event["status"] in (status, *ENDS))
-        assert last["status"] == status, self._chat.output
+        assert last["status"] == status, self.output
         return last["text"]
 
 
@@ -180,18 +139,8 @@ class Chat:
     def serve(self) -> Server:
         return Server(self, self._stack)
 
-    @property
-    def output(self) -> str:
-        return (self.folder / "output.txt").read_text(encoding="utf-8")
-
     def command(self, *words: str):
         return Terminal(self.folder, self.clock.store).inside(*words)
 
     def pass_time(self, seconds: float = DAY, step: float = 0.0) -> None:
-        """Move the clock from one due run to the next, for this long or until none is due any more."""
-
-        async def work() -> None:
-            async with asyncio.timeout(150), self.clock.log() as log:
-                await self.clock.work(log, seconds, step)
-
-        asyncio.run(work())
+        self.clock.pass_time(seconds, step)

@@ -2,27 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
-import os
 import re
-import socket
-import subprocess
-import sys
 import threading
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
 from pathlib import Path
 
-import httpx
 from local_stripe import Stripe, is_taken
 from local_warehouse import Warehouse
 
-from support import ROOT
 from support.mail_server import OK, mail_server, reserved_port
 from support.moved_time import DAY, MovedTime
 from support.peers import in_thread
 from support.polling import eventually_sync
+from support.running_example import RunningExample
 
 SECRET = "whsec_test"
 
@@ -94,11 +88,11 @@ class _Forward(BaseHTTPRequestHandler):
     do_GET = do_POST
 
 
-class Shop:
+class Shop(RunningExample):
     """Stripe's events wait until the test delivers them, so that it chooses their order."""
 
     def __init__(self, folder: Path, stack: ExitStack) -> None:
-        self.folder, self.clock = folder, MovedTime(str(folder / "shop.db"), folder)
+        self.clock = MovedTime(str(folder / "shop.db"), folder)
         self.stripe = stack.enter_context(in_thread(Stripe()))
         self.warehouse = stack.enter_context(in_thread(Warehouse()))
         self.to_stripe = Network(stack.enter_context(reserved_port()), self.stripe)
@@ -109,46 +103,14 @@ class Shop:
         self.smtp_port = stack.enter_context(reserved_port())
         self.mail_server = stack.enter_context(ExitStack())
         self.start_mail_server()
-        # The socket outlives a kill, and queues requests until the next process has started.
-        self._socket = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        self.url = f"http://127.0.0.1:{self._socket.getsockname()[1]}"
-        self.http = stack.enter_context(
-            httpx.Client(base_url=self.url, timeout=100, headers={"Connection": "close"})
-        )
-        self.start()
-        stack.callback(self.kill)
-
-    def start(self) -> None:
         variables = {
             "STRIPE_BASE": self.to_stripe.url,
             "STRIPE_KEY": "sk_test_local",
             "STRIPE_WEBHOOK_SECRET": SECRET,
             "WAREHOUSE_URL": self.to_warehouse.url,
             "SMTP_PORT": str(self.smtp_port),
-            "PYTHONPATH": os.pathsep.join(str(ROOT / name) for name in ("examples", "tests", "tests/apps")),
         }
-        socket_number = self._socket.fileno()
-        with (self.folder / "output.txt").open("a") as output:
-            self._process = subprocess.Popen(
-                [sys.executable, "-m", "uvicorn", "moved_shop:app", f"--fd={socket_number}"],
-                cwd=self.folder,
-                env=os.environ | variables,
-                pass_fds=[socket_number],
-                stdout=output,
-                stderr=output,
-            )
-
-    def kill(self) -> None:
-        self._process.kill()
-        self._process.wait()
-
-    def restart(self) -> None:
-        self.kill()
-        self.start()
-
-    @property
-    def output(self) -> str:
-        return (self.folder / "output.txt").read_text(encoding="utf-8")
+        super().__init__(folder, stack, ["moved_shop:app"], variables)
 
     def start_mail_server(self, first: str = OK) -> None:
         self.mail_server.close()
@@ -190,14 +152,8 @@ class Shop:
         return self.http.get(path).json()["state"]
 
     def pass_time(self, seconds: float = 10 * DAY, step: float = 0.0) -> None:
-        """Move the clock from one due run to the next, for this long or until all have ended."""
-
-        async def work() -> None:
-            async with asyncio.timeout(150), self.clock.log() as log:  # A run that never ends fails the test.
-                await self.clock.work(log, seconds, step)
-
         self.state()  # The shop has started.
-        asyncio.run(work())
+        self.clock.pass_time(seconds, step)
 
     def restart_inside(self, network: Network) -> None:
         eventually_sync(network.spoiled.is_set)
