@@ -21,7 +21,8 @@ from support.platforms import accept_signals, append, die
 from support.platforms import send as send_signal
 
 from effectlog import EffectLog, Retry, Run, current_attempt, durable_task, effect, operation_id
-from effectlog._core.worker import maintenance, shutdown
+from effectlog._core.execution import drain
+from effectlog._core.worker import maintenance
 from effectlog.store import commands
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing import destinations
@@ -263,7 +264,7 @@ TASKS = {
 async def work(db: str, options: dict[str, Any], pipe: Connection) -> None:
     names = options.pop("tasks", None)
     lease = options.pop("lease", 30.0)
-    shutdown.MARK_AFTER = options.pop("mark_after", shutdown.MARK_AFTER)
+    drain.MARK_AFTER = options.pop("mark_after", drain.MARK_AFTER)
     tasks = None if names is None else [TASKS[name] for name in names]
     async with EffectLog(db, lease=lease) as log:
         await log.worker(tasks=tasks, **options).serve(ready=lambda: pipe.send("ready"))

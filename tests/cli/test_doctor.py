@@ -21,7 +21,7 @@ from effectlog import signal as awaits
 from effectlog._base.model import UNREADABLE_HERE
 from effectlog._base.printable import shell_word
 from effectlog._core.effects import replay
-from effectlog._core.worker import outcome as attempt_outcome
+from effectlog._core.execution import outcome as attempt_outcome
 from effectlog.codec import JsonCodec
 from effectlog.store.commands import EndAttempt
 

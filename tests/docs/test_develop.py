@@ -11,7 +11,7 @@ from support.manual import read_page
 from support.snippets import code_blocks
 from support.terminal import Terminal
 
-from effectlog._core.worker import execute_attempt
+from effectlog._core.execution import execute_attempt
 
 pytestmark = pytest.mark.slow
 

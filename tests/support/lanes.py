@@ -24,10 +24,10 @@ CORE = """
     _core/effects/test_*.py _core/effects/beside _core/effects/doubt _core/features/once _core/features/undo
     _core/effects/determinism _core/effects/waits/test_facts.py _core/effects/waits/test_signals.py
     _core/attempt/test_cancellation_and_timeouts.py _core/runs/test_cancel.py
-    _core/worker/test_attempt_outcomes.py _core/worker/test_claim_with_enqueue.py
-    _core/worker/test_concurrency.py _core/worker/test_crash_budget.py _core/worker/test_lease_renewal.py
-    _core/worker/test_release.py _core/worker/test_retries.py _core/worker/test_takeover.py
-    _core/worker/test_timeouts.py
+    _core/execution/test_attempt_outcomes.py _core/execution/test_crash_budget.py
+    _core/execution/test_lease_renewal.py _core/execution/test_release.py _core/execution/test_retries.py
+    _core/execution/test_takeover.py _core/execution/test_timeouts.py
+    _core/worker/test_claim_with_enqueue.py _core/worker/test_concurrency.py
 """
 """The core is what needs nothing in these places. It runs with the extra ``test`` alone."""
 README = """
@@ -35,7 +35,7 @@ README = """
     _core/effects/test_durable_results.py _core/effects/test_ordering.py _core/effects/test_replay.py
     _core/effects/test_senders.py _core/effects/doubt
     _core/features/once/test_one_run_for_all.py _core/features/undo/test_undo.py
-    _core/worker/test_lease_renewal.py _core/worker/test_retries.py _core/worker/test_takeover.py
+    _core/execution/test_lease_renewal.py _core/execution/test_retries.py _core/execution/test_takeover.py
 """
 """The part of the core that a bare ``pytest`` runs. It must end within a minute on two slow cores."""
 

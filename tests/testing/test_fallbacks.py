@@ -9,7 +9,7 @@ import pytest
 from support.providers import Providers, alert, current, fail_over, providers, send
 
 from effectlog import Retry, current_attempt, current_log, durable_task
-from effectlog._core.worker import execute_attempt
+from effectlog._core.execution import execute_attempt
 from effectlog.testing import CrashReport, crash_matrix
 
 __all__ = ["providers"]

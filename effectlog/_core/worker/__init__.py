@@ -1,1 +1,1 @@
-"""Claims runs, executes their attempts, renews leases and takes over abandoned runs."""
+"""The scheduler: finds and claims due runs, and starts and stops a worker. ``execution`` executes them."""

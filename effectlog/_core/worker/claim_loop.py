@@ -21,9 +21,15 @@ from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.engine.engine import Runtime
 from effectlog._core.engine.run_ends import woken
 from effectlog._core.engine.store_outage import is_unavailable, log_level
+from effectlog._core.execution.execute_attempt import RunningAttempts, task_limits
+from effectlog._core.execution.takeover import (
+    Abandoned,
+    Takeovers,
+    dead_owners,
+    find_abandoned,
+    forget_owners,
+)
 from effectlog._core.features.children.wait import wake_parents
-from effectlog._core.worker.execute_attempt import RunningAttempts, task_limits
-from effectlog._core.worker.takeover import Abandoned, Takeovers, dead_owners, find_abandoned, forget_owners
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.protocol import Concurrent, Due

@@ -322,7 +322,7 @@ async def waits_until_the_lease_is_short(until: float) -> float:
 async def test_an_effect_that_does_not_fit_the_lease_waits_for_a_renewal(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from effectlog._core.worker.lease_renewal import Owner
+    from effectlog._core.execution.lease_renewal import Owner
 
     renewals: list[float] = []
     renew = Owner._renew

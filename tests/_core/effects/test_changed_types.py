@@ -36,7 +36,7 @@ from effectlog import (
 from effectlog._base.model import UNREADABLE_HERE
 from effectlog._core.decorators.registry import _tasks
 from effectlog._core.effects import replay
-from effectlog._core.worker import outcome
+from effectlog._core.execution import outcome
 
 log = own_log
 

@@ -34,7 +34,8 @@ from effectlog import (
 )
 from effectlog._core import carried
 from effectlog._core.engine.codec_backoff import CodecBackoff
-from effectlog._core.worker import claim_loop, outcome
+from effectlog._core.execution import outcome
+from effectlog._core.worker import claim_loop
 from effectlog.web import answer_errors
 
 __all__ = ["own_schedules", "store"]

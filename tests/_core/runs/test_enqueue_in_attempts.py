@@ -21,7 +21,7 @@ from effectlog import (
     durable_task,
 )
 from effectlog._core.attempt.stop import Lost
-from effectlog._core.worker.lease_renewal import attempts_at
+from effectlog._core.execution.lease_renewal import attempts_at
 
 QUICK = Retry(delay=0.0, jitter=0.0)
 
@@ -115,7 +115,7 @@ async def test_a_fenced_out_attempt_makes_no_child(log: EffectLog) -> None:
         (attempt,) = attempts_at(run.id)
         attempt.body.interrupt = lambda _: None
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("effectlog._core.worker.lease_renewal.attempts_at", lambda _: [])
+            patch.setattr("effectlog._core.execution.lease_renewal.attempts_at", lambda _: [])
             await other.run_service.retry(run.id, force=True)
         go.set()
         await run.result(10)

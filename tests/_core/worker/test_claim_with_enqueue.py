@@ -16,7 +16,7 @@ from support.dict_store import DictStore
 from support.failing_store import FailingStore, holds
 
 from effectlog import EffectLog, RunCancelled, StoreError, Worker, durable_task
-from effectlog._core.worker.lease_renewal import attempts_at
+from effectlog._core.execution.lease_renewal import attempts_at
 from effectlog.errors import StoreTrouble
 from effectlog.store.commands import CancelRun
 

@@ -21,7 +21,7 @@ from support.worker_processes import Field
 from worker_app import idle, idle_on_a_thread, slow
 
 from effectlog import AttemptOutcome, ConfigurationError, EffectLog, Run, RunRecord, RunState, durable_task
-from effectlog._core.worker import shutdown
+from effectlog._core.execution.drain import MARK_AFTER
 
 DOCKER_WAITS = 10.0
 SOON = 20.0
@@ -67,7 +67,7 @@ async def test_one_signal_is_enough_where_no_request_is_under_way(field: Field, 
 
 
 def test_what_runs_is_marked_before_docker_kills() -> None:
-    assert shutdown.MARK_AFTER + 1 < DOCKER_WAITS
+    assert MARK_AFTER + 1 < DOCKER_WAITS
 
 
 async def test_a_second_signal_does_not_wait_for_the_limit(field: Field) -> None:

@@ -13,8 +13,8 @@ import pytest
 from support.queue_shop import until
 
 from effectlog import EffectLog
+from effectlog._core.execution.execute_attempt import STOP_GRACE
 from effectlog._core.runs.callers_thread import SIGNAL_CHECK
-from effectlog._core.worker.execute_attempt import STOP_GRACE
 
 pytestmark = pytest.mark.slow
 SCRIPT = Path(__file__).parents[2] / "apps" / "interrupted_script.py"

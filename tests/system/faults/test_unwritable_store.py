@@ -92,7 +92,7 @@ def _fresh(monkeypatch: pytest.MonkeyPatch) -> None:
     scene.__init__()  # type: ignore[misc]
     scene.second_may_begin.set()
     # So that what could not be written is offered again at once.
-    monkeypatch.setattr("effectlog._core.worker.outcome.GIVE_BACK_DELAY", 0.1)
+    monkeypatch.setattr("effectlog._core.execution.outcome.GIVE_BACK_DELAY", 0.1)
 
 
 @effect(key="first")

@@ -28,8 +28,8 @@ from effectlog import (
     join,
     sleep,
 )
+from effectlog._core.execution import outcome
 from effectlog._core.runs import request_deadline
-from effectlog._core.worker import outcome
 from effectlog.web import RunUnderWay
 
 on_sqlite = pytest.mark.parametrize("store", ["sqlite"], indirect=True)

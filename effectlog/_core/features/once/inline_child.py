@@ -20,7 +20,7 @@ from effectlog._core.attempt.writes import record_failures
 from effectlog._core.context import CallersTransaction
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.effects.sync_or_async import Operation
-from effectlog._core.worker.execute_attempt import STOP_GRACE, RunningAttempts
+from effectlog._core.execution.execute_attempt import STOP_GRACE, RunningAttempts
 from effectlog.store import commands as c
 
 _POLL = 0.1

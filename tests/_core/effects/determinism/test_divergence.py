@@ -541,7 +541,7 @@ async def test_nothing_is_sent_while_the_earlier_runs_cannot_be_read(
         patch.undo()
         raise StoreError("away", transient=True)
 
-    monkeypatch.setattr("effectlog._core.worker.outcome.GIVE_BACK_DELAY", 0.0)
+    monkeypatch.setattr("effectlog._core.execution.outcome.GIVE_BACK_DELAY", 0.0)
     with monkeypatch.context() as patch:
         patch.setattr("effectlog._core.effects.determinism.earlier_steps._read_children", away)
         question = await question_of(log, holding(lambda: refunds(sender)))

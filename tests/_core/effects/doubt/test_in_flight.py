@@ -115,7 +115,7 @@ async def test_a_run_past_its_in_flight_budget_is_released_and_resumes_later(
     log: EffectLog, destination: CountingDestination, monkeypatch: pytest.MonkeyPatch, until: Any
 ) -> None:
     monkeypatch.setattr(after_error, "IN_FLIGHT_BUDGET", 0.3)
-    monkeypatch.setattr("effectlog._core.worker.outcome.GIVE_BACK_DELAY", 0.3)
+    monkeypatch.setattr("effectlog._core.execution.outcome.GIVE_BACK_DELAY", 0.3)
     async with log.worker():
         run = await log.enqueue(by_the_run)
         record = await eventually(run.record, lambda record: len(record.attempts) >= 4, timeout=20)

@@ -25,7 +25,7 @@ from effectlog import (
 from effectlog._base.model import UNFIT_ANSWER, EffectState, RunState
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.registry import _tasks
-from effectlog._core.worker import outcome
+from effectlog._core.execution import outcome
 from effectlog.store import commands as c
 
 pytestmark = allows("no-key")

@@ -188,7 +188,7 @@ async def test_a_commit_whose_answer_is_lost_is_repeated_only_if_it_failed(
             raise error
 
     monkeypatch.setattr(kind, "commit", async_commit if is_postgres(effect_url) else sync_commit)
-    monkeypatch.setattr("effectlog._core.worker.outcome.GIVE_BACK_DELAY", 0.05)
+    monkeypatch.setattr("effectlog._core.execution.outcome.GIVE_BACK_DELAY", 0.05)
     async with EffectLog(effect_url) as log:
         assert await log.run(task_for(effect_url), "a") == "A"
         (record,) = await log.list_runs()

@@ -76,7 +76,7 @@ PLAIN, HASTY = tasks(None), tasks(0.2)
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("effectlog._core.worker.outcome.GIVE_BACK_DELAY", 0.01)
+    monkeypatch.setattr("effectlog._core.execution.outcome.GIVE_BACK_DELAY", 0.01)
     monkeypatch.setattr(f"{__name__}.BEFORE_EACH_STATEMENT", [])
 
 
@@ -181,7 +181,7 @@ async def test_a_transaction_without_a_timeout_still_ends(
 ) -> None:
     for module in ("effect_transactions", "blocking_pool"):
         monkeypatch.setattr(f"effectlog.store.postgres.user_transactions.{module}.LONGEST", 0.3)
-    monkeypatch.setattr("effectlog._core.worker.outcome.LOSSES_OF_THE_STORE", 0)
+    monkeypatch.setattr("effectlog._core.execution.outcome.LOSSES_OF_THE_STORE", 0)
     async with EffectLog(either_url) as log:
         with pytest.raises(RunFailed, match="TransactionLost"):
             await log.run(PLAIN[is_awaited(either_url)], INSERT, "SELECT pg_sleep(30)")

@@ -93,7 +93,7 @@ async def _lose_between_two_statements(url: str, second: Any, lose: Coroutine[An
 async def test_a_session_ended_between_two_statements_uses_no_try(
     postgres: str, second: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("effectlog._core.worker.outcome.GIVE_BACK_DELAY", 0.05)
+    monkeypatch.setattr("effectlog._core.execution.outcome.GIVE_BACK_DELAY", 0.05)
     await _lose_between_two_statements(postgres, second, _end_sessions(postgres))
 
 
@@ -106,7 +106,7 @@ async def _restart(server: Server) -> None:
 async def test_a_restart_between_two_statements_uses_no_try(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("effectlog._core.worker.outcome.GIVE_BACK_DELAY", 0.05)
+    monkeypatch.setattr("effectlog._core.execution.outcome.GIVE_BACK_DELAY", 0.05)
     connection = await asyncpg.connect(server.url)
     await connection.execute("CREATE TABLE orders (id TEXT, cents BIGINT)")
     await connection.close()
@@ -155,7 +155,7 @@ async def is_broken_by_the_commit(connection: asyncpg.Connection) -> None:
 async def test_an_effect_that_always_breaks_its_connection_is_not_tried_for_ever(
     postgres: str, breaks: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("effectlog._core.worker.outcome.GIVE_BACK_DELAY", 0.01)
+    monkeypatch.setattr("effectlog._core.execution.outcome.GIVE_BACK_DELAY", 0.01)
     events.update(between=asyncio.Event(), away=asyncio.Event(), second=breaks)
     events["away"].set()
     async with EffectLog(postgres) as log:
@@ -169,7 +169,7 @@ async def test_an_effect_that_always_breaks_its_connection_is_not_tried_for_ever
 async def test_a_full_disk_under_a_statement_uses_no_try(
     sqlite_path: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("effectlog._core.worker.outcome.GIVE_BACK_DELAY", 0.05)
+    monkeypatch.setattr("effectlog._core.execution.outcome.GIVE_BACK_DELAY", 0.05)
     full = [True]
 
     def fill(connection: sqlite3.Connection) -> None:

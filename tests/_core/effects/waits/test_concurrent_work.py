@@ -29,7 +29,7 @@ from effectlog import (
     sleep,
 )
 from effectlog._core.attempt import concurrent_work
-from effectlog._core.worker import execute_attempt
+from effectlog._core.execution import execute_attempt
 from effectlog.store.sqlite import SqliteStore
 from effectlog.testing import MovableClock
 

@@ -11,8 +11,8 @@ from click.testing import CliRunner
 from support.polling import eventually
 
 from effectlog import EffectLog, Retry, Run, RunFailed, RunState, current_log, durable_task
+from effectlog._core.execution import execute_attempt
 from effectlog._core.features.children import wait
-from effectlog._core.worker import execute_attempt
 from effectlog._tools.doctor.examination import examine
 from effectlog.cli.main import command_line
 

@@ -16,11 +16,11 @@ from effectlog._core.effects import replay as replay_module
 from effectlog._core.effects import settle_doubt as doubt_module
 from effectlog._core.effects import waits as waits_module
 from effectlog._core.effects.call_state import CallState
+from effectlog._core.execution import outcome as outcome_module
+from effectlog._core.execution.takeover import expire
 from effectlog._core.features.approvals import ask as ask_module
 from effectlog._core.features.limits import slots as rate_limits_module
 from effectlog._core.features.undo import task as undo_task
-from effectlog._core.worker import outcome as outcome_module
-from effectlog._core.worker.takeover import expire
 from effectlog._tools.operator import undo_progress
 from effectlog.store.rules import approvals as approval_rules
 from effectlog.store.rules import effects as effect_rules

@@ -40,14 +40,11 @@ from effectlog._core.effects.determinism.fail_over import load_refusals
 from effectlog._core.engine.engine import Runtime
 from effectlog._core.engine.run_ends import end_by
 from effectlog._core.engine.store_outage import is_unavailable
-from effectlog._core.features.children.line import wait_for_turn
-from effectlog._core.features.children.wait import break_ring
-from effectlog._core.features.undo.task import is_undo_task, limit_names
-from effectlog._core.worker import first_caller
-from effectlog._core.worker.attempt_log import report_end, report_late_error
-from effectlog._core.worker.crash_count import has_crashed_too_often
-from effectlog._core.worker.lease_renewal import Owner
-from effectlog._core.worker.outcome import (
+from effectlog._core.execution import first_caller
+from effectlog._core.execution.attempt_log import report_end, report_late_error
+from effectlog._core.execution.crash_count import has_crashed_too_often
+from effectlog._core.execution.lease_renewal import Owner
+from effectlog._core.execution.outcome import (
     BodyResult,
     broken,
     crashed_too_often,
@@ -61,6 +58,9 @@ from effectlog._core.worker.outcome import (
     undone,
     unreadable_arguments,
 )
+from effectlog._core.features.children.line import wait_for_turn
+from effectlog._core.features.children.wait import break_ring
+from effectlog._core.features.undo.task import is_undo_task, limit_names
 from effectlog.codec.named import check_codec
 from effectlog.errors import (
     CodecUnavailable,

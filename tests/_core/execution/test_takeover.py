@@ -25,8 +25,9 @@ from support.worker_processes import Field, Process, completed
 from worker_app import once, quick, slow, stays_once, two
 
 from effectlog import AttemptOutcome, EffectLog, RunState
+from effectlog._core.execution import takeover
 from effectlog._core.runs.service import RunService
-from effectlog._core.worker import maintenance, takeover
+from effectlog._core.worker import maintenance
 from effectlog._core.worker.claim_loop import ClaimLoop
 from effectlog._tools.doctor.examination import Health, examine
 from effectlog._tools.operator.run_notes import notes_about

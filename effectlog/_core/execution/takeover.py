@@ -19,10 +19,10 @@ from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.engine.batches import is_busy
 from effectlog._core.engine.engine import Engine
 from effectlog._core.engine.store_outage import log_level
+from effectlog._core.execution.attempt_log import after_failure
+from effectlog._core.execution.crash_count import crashes_without_progress
+from effectlog._core.execution.outcome import dead_letter_run
 from effectlog._core.next_step import Situation, look_first
-from effectlog._core.worker.attempt_log import after_failure
-from effectlog._core.worker.crash_count import crashes_without_progress
-from effectlog._core.worker.outcome import dead_letter_run
 from effectlog.codec import Codec
 from effectlog.errors import CodecUnavailable, EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c

@@ -14,7 +14,7 @@ from worker_app import crawls, gets_stuck
 
 from effectlog import EffectLog, Retry, RunRecord, RunState, durable_task
 from effectlog._base.model import AttemptOutcome, EffectState, MarkKind, Policy
-from effectlog._core.worker.crash_count import crashes_without_progress
+from effectlog._core.execution.crash_count import crashes_without_progress
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, RunRow, StoredRun
 

@@ -42,7 +42,7 @@ from effectlog import (
     sleep,
 )
 from effectlog._core.attempt import concurrent_work
-from effectlog._core.worker import execute_attempt, shutdown
+from effectlog._core.execution import drain, execute_attempt
 from effectlog.destinations import Verdict
 from effectlog.errors import StoreClosed, StoreError
 from effectlog.store import commands as c
@@ -632,7 +632,7 @@ async def test_the_log_names_what_is_awaited(
         await eventually(lambda: caplog.text.count("still awaits requests") >= 2, interval=0.002)
         answered.set()
 
-    monkeypatch.setattr(shutdown, "LOG_INTERVAL", 0.05)
+    monkeypatch.setattr(drain, "LOG_INTERVAL", 0.05)
     record = await released(log, waits_for_one_that_hangs, read)
     assert record.state is RunState.SUCCEEDED
     assert f"task released.hangs (run {record.id}, effect 'hangs')" in caplog.text
@@ -646,7 +646,7 @@ async def test_the_log_names_what_a_worker_without_a_limit_finishes(
         answered.set()
 
     caplog.set_level(logging.INFO, "effectlog")
-    monkeypatch.setattr(shutdown, "MARK_AFTER", 0.01)
+    monkeypatch.setattr(drain, "MARK_AFTER", 0.01)
     async with asyncio.timeout(20), asyncio.TaskGroup() as beside, log.worker():
         run = await log.enqueue(waits_for_one_that_hangs)
         await passed(sent)
@@ -700,8 +700,8 @@ async def test_what_was_claimed_when_the_signal_came_begins_no_effect_after_the_
 async def test_one_overdue_request_does_not_end_the_wait_for_another(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shutdown, "STOP_GRACE", 0.0)
-    late, busy, looks = threading.Event(), shutdown._busy, []
+    monkeypatch.setattr(drain, "STOP_GRACE", 0.0)
+    late, busy, looks = threading.Event(), drain._busy, []
 
     @effect(key="overdue", timeout=0.01)
     def overdue() -> None:
@@ -729,7 +729,7 @@ async def test_one_overdue_request_does_not_end_the_wait_for_another(
             late.set()
         return busy(running)
 
-    monkeypatch.setattr(shutdown, "_busy", counted)
+    monkeypatch.setattr(drain, "_busy", counted)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", EffectLogWarning)  # About the overrun.
         async with EffectLog(tmp_path / "runs.db") as log, log.worker(tasks=[first, second]) as worker:

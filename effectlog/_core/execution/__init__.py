@@ -1,0 +1,1 @@
+"""Executes attempts under a lease, and takes over abandoned runs, for a plain call and for a worker."""
