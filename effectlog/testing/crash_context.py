@@ -13,7 +13,7 @@ from typing import Any
 from effectlog._base.internals.context_reads import watching_reads
 from effectlog._core import carried, context
 from effectlog._core.decorators.spec import TaskSpec
-from effectlog._core.execution.execute_attempt import RunningAttempts
+from effectlog._core.execution.running_attempts import RunningAttempts
 from effectlog.store.rows import StoredRun
 
 _later: ContextVar[LostContext] = ContextVar("effectlog_later_attempt")

@@ -19,7 +19,8 @@ from typing import Any, NoReturn
 
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.engine.engine import Engine
-from effectlog._core.execution.execute_attempt import STOP_GRACE, RunningAttempts, named
+from effectlog._core.execution.execute_attempt import STOP_GRACE
+from effectlog._core.execution.running_attempts import RunningAttempts, named
 from effectlog.errors import EffectLogError
 
 logger = logging.getLogger("effectlog")

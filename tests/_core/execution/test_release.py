@@ -42,7 +42,7 @@ from effectlog import (
     sleep,
 )
 from effectlog._core.attempt import concurrent_work
-from effectlog._core.execution import drain, execute_attempt
+from effectlog._core.execution import drain, running_attempts
 from effectlog.destinations import Verdict
 from effectlog.errors import StoreClosed, StoreError
 from effectlog.store import commands as c
@@ -343,7 +343,7 @@ def writes_a_row() -> None:
 async def test_a_transaction_is_committed_with_its_record(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(execute_attempt, "_MARK_WITHIN", 0.05)  # It has the file's write lock.
+    monkeypatch.setattr(running_attempts, "_MARK_WITHIN", 0.05)  # It has the file's write lock.
     async with EffectLog(tmp_path / "runs.db") as log:
         record = await released(log, writes_a_row)
         assert states(record) == {"row": "completed"}
@@ -658,7 +658,7 @@ async def test_the_log_names_what_a_worker_without_a_limit_finishes(
 async def test_a_store_that_is_away_gets_the_outcome_when_it_is_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(execute_attempt, "_MARK_WITHIN", 0.05)
+    monkeypatch.setattr(running_attempts, "_MARK_WITHIN", 0.05)
     store = FailingStore(str(tmp_path / "runs.db"))
     away = StoreError("away", transient=True)
 
@@ -682,7 +682,7 @@ async def test_what_was_claimed_when_the_signal_came_begins_no_effect_after_the_
             platforms.send(os.getpid(), signal.SIGTERM)
             time_is_up.wait(60)
 
-    monkeypatch.setattr(execute_attempt, "_MARK_WITHIN", 0.05)
+    monkeypatch.setattr(running_attempts, "_MARK_WITHIN", 0.05)
     store = FailingStore(str(tmp_path / "runs.db"))
     store.fail = keep_a_claim
     async with EffectLog(store) as log:

@@ -274,7 +274,7 @@ BETWEEN_STEPS = """
 import asyncio, sys
 from effectlog import EffectLog, Retry, durable_task
 from effectlog._core.worker.claim_loop import ClaimLoop
-from effectlog._core.execution.execute_attempt import RunningAttempts
+from effectlog._core.execution.running_attempts import RunningAttempts
 
 def exit_after(kind):
     for name in vars(kind).keys() & sys.argv:

@@ -20,7 +20,8 @@ from effectlog._core.attempt.writes import record_failures
 from effectlog._core.context import CallersTransaction
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.effects.sync_or_async import Operation
-from effectlog._core.execution.execute_attempt import STOP_GRACE, RunningAttempts
+from effectlog._core.execution.execute_attempt import STOP_GRACE
+from effectlog._core.execution.running_attempts import RunningAttempts
 from effectlog.store import commands as c
 
 _POLL = 0.1
