@@ -113,8 +113,9 @@ if TYPE_CHECKING:
     from effectlog._base.retry import Retry
     from effectlog._core.carried import carry as carry
     from effectlog._core.context import CurrentAttempt, current_attempt, current_transaction, operation_id
+    from effectlog._core.decorators.declare_task import durable_task
     from effectlog._core.decorators.effect import effect
-    from effectlog._core.decorators.task import Task, durable_task
+    from effectlog._core.decorators.task import Task
     from effectlog._core.decorators.waits import BlockingSignal, Signal, fact, signal, sleep, sleep_until
     from effectlog._core.runs.erase import Erasure
     from effectlog._core.runs.run import Run, join
@@ -134,8 +135,9 @@ _NAMES_IN = {
     "_base.retry": "Retry",
     "_core.carried": "carry",
     "_core.context": "CurrentAttempt current_attempt current_transaction operation_id",
+    "_core.decorators.declare_task": "durable_task",
     "_core.decorators.effect": "effect",
-    "_core.decorators.task": "Task durable_task",
+    "_core.decorators.task": "Task",
     "_core.decorators.waits": "BlockingSignal Signal fact signal sleep sleep_until",
     "_core.runs.erase": "Erasure",
     "_core.runs.run": "Run join",

@@ -12,6 +12,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
+_TASK = "effectlog._core.decorators.declare_task effectlog._core.decorators.task"
 TODAY = {
     "effectlog.codec.jsoncodec": "effectlog.codec.json_codec",
     "effectlog.context": "effectlog._core.context",
@@ -19,7 +20,7 @@ TODAY = {
     "effectlog.decorators": "effectlog._core.decorators",
     "effectlog.decorators.effect": "effectlog._core.decorators.effect",
     "effectlog.decorators.signal": "effectlog._core.decorators.waits",
-    "effectlog.decorators.task": "effectlog._core.decorators.task",
+    "effectlog.decorators.task": _TASK,
     "effectlog.decorators.waits": "effectlog._core.decorators.waits",
     "effectlog.destinations.answers": "effectlog.destinations.responses",
     "effectlog.destinations.messaging": "effectlog.destinations.catalogue",
@@ -47,7 +48,7 @@ TODAY = {
     "effectlog.store.outcomes": "effectlog.store.commands",
     "effectlog.store.rate_limits": "effectlog.store.commands",
     "effectlog.store.rules.working_set": "effectlog.store.rules.execute effectlog.store.working_set",
-    "effectlog.tasks": "effectlog._core.decorators.task",
+    "effectlog.tasks": _TASK,
     "effectlog.telemetry.settings": "effectlog._core.telemetry.settings",
     "effectlog.testing.conformance.check": "effectlog.testing.conformance",
     "effectlog.testing.conformance.report": "effectlog.testing.conformance",

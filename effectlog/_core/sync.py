@@ -25,7 +25,8 @@ from effectlog._compat.class_names import shown_in
 from effectlog._core.attempt.body import running_loop
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.task import Task
-from effectlog._core.engine.engine import PendingFutures, refuse_green_threads
+from effectlog._core.engine.engine import PendingFutures
+from effectlog._core.engine.green_threads import refuse_green_threads
 from effectlog._core.runs.callers_thread import SIGNAL_CHECK, BlockedCaller, blocked
 from effectlog._core.runs.run import Run, results_in_attempt
 from effectlog._core.runs.within import BlockingWithin, Within

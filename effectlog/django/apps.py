@@ -18,7 +18,7 @@ from django.db.backends.signals import connection_created
 from django.utils.module_loading import autodiscover_modules
 
 from effectlog._core.context import CallersTransaction, entered, hooks
-from effectlog._core.engine.engine import Runtime
+from effectlog._core.engine.runtime import Runtime
 from effectlog._core.runs.callers_thread import blocked
 from effectlog.django import locale
 from effectlog.django.open_transaction import (

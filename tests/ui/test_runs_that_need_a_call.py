@@ -17,8 +17,9 @@ from support.terminal import Terminal
 
 from effectlog import EffectLog, EffectLogWarning, RunHeld, RunPurged
 from effectlog._core.checks import no_worker
+from effectlog._core.decorators.declare_task import _checked_spec
 from effectlog._core.decorators.registry import Definition
-from effectlog._core.decorators.task import Task, _checked_spec
+from effectlog._core.decorators.task import Task
 from effectlog._tools.doctor.new_code import compare
 from effectlog.store.protocol import RunFilter
 

@@ -7,9 +7,9 @@ from typing import Any
 
 from effectlog._base.user_warnings import warn
 from effectlog._core.decorators.spec import TaskSpec
-from effectlog._core.decorators.task import argument_fingerprints
+from effectlog._core.decorators.stored_arguments import argument_fingerprints
 from effectlog._core.effects.call_state import CallState
-from effectlog._core.engine.engine import Runtime
+from effectlog._core.engine.runtime import Runtime
 from effectlog.codec import fingerprint
 from effectlog.codec.orm_rows import WatchedRows
 from effectlog.errors import EncodingError

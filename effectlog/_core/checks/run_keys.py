@@ -13,7 +13,8 @@ from effectlog._base.printable import shown
 from effectlog._base.user_warnings import warn, without_keys
 from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.spec import TaskSpec
-from effectlog._core.engine.engine import Engine, Runtime
+from effectlog._core.engine.engine import Engine
+from effectlog._core.engine.runtime import Runtime
 from effectlog.codec.json_codec import plain_members
 from effectlog.errors import StoreError
 from effectlog.store.commands import CreateRuns

@@ -29,7 +29,7 @@ from effectlog._core.checks.body_end import check_end
 from effectlog._core.checks.no_key import check_next_attempt
 from effectlog._core.child_processes import publish_task_status
 from effectlog._core.decorators.registry import registered
-from effectlog._core.decorators.task import call_arguments
+from effectlog._core.decorators.stored_arguments import call_arguments
 from effectlog._core.effects.determinism.divergence import check_return
 from effectlog._core.effects.determinism.earlier_steps import load_earlier_steps
 from effectlog._core.effects.determinism.fail_over import load_refusals

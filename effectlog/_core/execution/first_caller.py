@@ -11,7 +11,7 @@ from effectlog._base.quitting import quit_in
 from effectlog._base.stored_phrases import TASK_HEADING
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.decorators.spec import Arguments, TaskSpec
-from effectlog._core.engine.engine import Runtime
+from effectlog._core.engine.runtime import Runtime
 from effectlog.errors import EffectLogError, RunFailed, RunHeld
 
 _STORED = (f"\n{TASK_HEADING}", f"\n{DOUBT_HEADING}")

@@ -21,7 +21,7 @@ from effectlog._base.validation import seconds
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.lease import INTERVAL, PauseDetector, trusted_until
 from effectlog._core.attempt.stop import Cancelled, Lost
-from effectlog._core.engine.engine import Runtime
+from effectlog._core.engine.runtime import Runtime
 from effectlog._core.engine.store_outage import is_unavailable
 from effectlog.clock import Duration
 from effectlog.errors import ConfigurationError, EffectLogError

@@ -17,7 +17,7 @@ from effectlog._core.attempt.lease import Lease, trusted_until
 from effectlog._core.attempt.stop import Released
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.effects import dispatch
-from effectlog._core.engine.engine import Runtime
+from effectlog._core.engine.runtime import Runtime
 from effectlog._core.execution import first_caller
 from effectlog._core.execution.execute_attempt import STOP_GRACE, AttemptExecutor
 from effectlog._core.execution.lease_renewal import Owner

@@ -10,7 +10,7 @@ from effectlog._base.model import Applied, MarkKind, NotApplied
 from effectlog._base.validation import is_storable
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.registry import effects_named
-from effectlog._core.engine.engine import Runtime
+from effectlog._core.engine.runtime import Runtime
 from effectlog.codec.convert import convert_written, numbers_like
 from effectlog.errors import ActionRefused, ConfigurationError, NotInDoubt
 from effectlog.store import commands as c

@@ -6,7 +6,7 @@ from typing import Any
 
 from effectlog._base.model import MarkKind, RunState
 from effectlog._base.validation import is_name, is_storable
-from effectlog._core.engine.engine import Runtime
+from effectlog._core.engine.runtime import Runtime
 from effectlog._core.keys import MAX_KEY_LENGTH
 from effectlog.codec.convert import plain
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound, SignalConflict

@@ -15,7 +15,7 @@ from effectlog._core import telemetry
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.context import RunningAttempt, attempt_or_none, place
 from effectlog._core.decorators.task import Task
-from effectlog._core.engine.engine import Runtime
+from effectlog._core.engine.runtime import Runtime
 from effectlog._core.features.approvals.answers import answer_command, answer_within
 from effectlog._core.runs.child_steps import before_children
 from effectlog._core.runs.enqueue import Enqueuer

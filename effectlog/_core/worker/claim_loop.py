@@ -18,8 +18,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from effectlog._core.decorators.spec import TaskSpec
-from effectlog._core.engine.engine import Runtime
 from effectlog._core.engine.run_ends import woken
+from effectlog._core.engine.runtime import Runtime
 from effectlog._core.engine.store_outage import is_unavailable, log_level
 from effectlog._core.execution.running_attempts import RunningAttempts, task_limits
 from effectlog._core.execution.takeover import (

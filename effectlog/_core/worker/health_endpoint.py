@@ -23,7 +23,8 @@ from weakref import WeakSet
 from effectlog._base.http_server import PromptServer
 from effectlog._base.internals.forks import abandoned_in_child
 from effectlog._core import telemetry
-from effectlog._core.engine.engine import Runtime, own_socket
+from effectlog._core.engine.green_threads import own_socket
+from effectlog._core.engine.runtime import Runtime
 from effectlog._core.telemetry.open_stores import SharedRead
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c

@@ -19,7 +19,8 @@ from effectlog._core import telemetry
 from effectlog._core.context import hooks
 from effectlog._core.decorators.registry import in_queues, registered
 from effectlog._core.decorators.spec import TaskSpec
-from effectlog._core.engine.engine import Engine, Runtime
+from effectlog._core.engine.engine import Engine
+from effectlog._core.engine.runtime import Runtime
 from effectlog._core.engine.store_outage import is_unavailable, log_level
 from effectlog._core.execution.lease_renewal import Owner
 from effectlog._core.execution.takeover import forget_owners

@@ -22,7 +22,7 @@ from types import FrameType
 from typing import Any
 
 from effectlog._base.internals.forks import on_fork
-from effectlog._core.engine.engine import own_socket
+from effectlog._core.engine.green_threads import own_socket
 from effectlog.errors import ConfigurationError, EffectLogError
 
 LEAVE_WITHIN = 1.2

@@ -33,7 +33,7 @@ from effectlog._core.attempt.stop import (
 )
 from effectlog._core.attempt.suspended_calls import Awaited
 from effectlog._core.effects.dispatch import make
-from effectlog._core.engine.engine import Runtime
+from effectlog._core.engine.runtime import Runtime
 from effectlog._core.execution.outcome import BodyResult, end_of
 from effectlog._core.keys import Seals
 from effectlog.clock import SystemClock
