@@ -17,6 +17,7 @@ from effectlog._base.validation import refuse_options, seconds, texts, whole
 from effectlog._core.checks import sessions  # noqa: F401 - it must listen before the first request
 from effectlog._core.child_processes import publish_task_status
 from effectlog._core.decorators.functions import (
+    VARIADIC,
     all_names,
     annotated,
     argument_annotations,
@@ -30,8 +31,7 @@ from effectlog._core.decorators.functions import (
 from effectlog._core.decorators.ignored_arguments import ignoring
 from effectlog._core.decorators.registry import DEFAULT_QUEUE, Definition, register
 from effectlog._core.decorators.spec import DEFAULT_RETRY, Annotation, TaskSpec
-from effectlog._core.decorators.stored_arguments import _VARIADIC
-from effectlog._core.decorators.task import Task, _Options
+from effectlog._core.decorators.task import Task, TaskAttributes
 from effectlog._core.keys import KeyTemplate, check_name
 from effectlog._core.keys.template import RunKeyTemplate
 from effectlog.clock import Duration
@@ -357,7 +357,7 @@ def _check_ordered(
 def _task_name(task: Any, of: str) -> str | None:
     if task is None or isinstance(task, str):
         return task
-    if isinstance(task, _Options):
+    if isinstance(task, TaskAttributes):
         try:
             task.spec.signature.bind(run_id="", error="")
         except TypeError as error:
@@ -400,7 +400,7 @@ def _check_subscriber(spec: TaskSpec) -> None:
 
 def payload_parameter(spec: TaskSpec) -> str:
     """Return the name of the parameter that receives an event's payload, or raise ConfigurationError."""
-    takers = [p for p in spec.signature.parameters.values() if p.kind not in _VARIADIC]
+    takers = [p for p in spec.signature.parameters.values() if p.kind not in VARIADIC]
     required = [p.name for p in takers if p.default is p.empty]
     names = [p.name for p in takers]
     if not names or len(required) > 1:

@@ -18,6 +18,8 @@ import wrapt
 from effectlog._core.keys import signature_of
 from effectlog.errors import ConfigurationError
 
+VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
+
 
 def plain(function: Any) -> Any:
     return function.__func__ if isinstance(function, classmethod | staticmethod) else function

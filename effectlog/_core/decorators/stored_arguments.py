@@ -9,6 +9,7 @@ from typing import Any
 
 from effectlog._core.carried import in_both
 from effectlog._core.checks import sessions  # noqa: F401 - it must listen before the first request
+from effectlog._core.decorators.functions import VARIADIC
 from effectlog._core.decorators.ignored_arguments import cure_for_unstorable
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.keys import Seals, differing, fingerprints
@@ -18,7 +19,6 @@ from effectlog.errors import DecodingError, EncodingError
 _IGNORED = "(ignored)"
 """A stored argument that fits no signature, so that code without ``ignore=`` can't execute the run."""
 _KINDS = inspect.Parameter
-_VARIADIC = (_KINDS.VAR_POSITIONAL, _KINDS.VAR_KEYWORD)
 
 
 def encoded(task: TaskSpec, arguments: dict[str, Any], codec: Codec, most: int, *, called: bool) -> bytes:
@@ -94,7 +94,7 @@ def _check_fit(task: TaskSpec, values: dict[str, Any]) -> None:
     missing = [
         name
         for name, parameter in parameters.items()
-        if name not in values and parameter.default is _KINDS.empty and parameter.kind not in _VARIADIC
+        if name not in values and parameter.default is _KINDS.empty and parameter.kind not in VARIADIC
     ]
     if unknown or missing:
         parts = [f"has no parameter {name!r}" for name in unknown]

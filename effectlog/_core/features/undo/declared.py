@@ -7,13 +7,11 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from effectlog._core.decorators.functions import annotated, argument_annotations
+from effectlog._core.decorators.functions import VARIADIC, annotated, argument_annotations
 from effectlog._core.decorators.registry import DeclaredEffect, check_own_name
 from effectlog._core.decorators.spec import Annotation, EffectSpec, Undo
 from effectlog._core.keys import Binder, signature_of
 from effectlog.errors import ConfigurationError
-
-_VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
 undos: weakref.WeakSet[DeclaredEffect] = weakref.WeakSet()
 """The effects that this process has as ``undo=``. Without any, workers don't look for undo runs."""
@@ -56,7 +54,7 @@ def _check_effects(what: str, undo: DeclaredEffect, spec: EffectSpec, binder: Bi
 
 def _result_parameter(what: str, signature: inspect.Signature, given: Sequence[str]) -> str | None:
     """Return ``result`` or the undo's first parameter, unless it is one of the effect's parameters."""
-    own = [one for one in signature.parameters.values() if one.kind not in _VARIADIC]
+    own = [one for one in signature.parameters.values() if one.kind not in VARIADIC]
     others = {one.name: one for one in own if one.name not in given}
     result = next((name for name in ("result", *(one.name for one in own[:1])) if name in others), None)
     if result not in (None, "result") and others[result].default is not inspect.Parameter.empty:
