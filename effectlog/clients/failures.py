@@ -19,7 +19,7 @@ An effect that declares ``NOT_SENT`` itself also takes a provider's refusal of i
 "Refused messages" in ``docs/reference/providers.md``.
 """
 
-from effectlog._core.clients.failures import (
+from effectlog._core.client_errors.failures import (
     CARD_DECLINED_STRIPE,
     NOT_SENT,
     NOT_SENT_AIOHTTP,
@@ -31,7 +31,7 @@ from effectlog._core.clients.failures import (
     NOT_SENT_STRIPE,
     REFUSED_SMTP,
 )
-from effectlog._core.clients.http_status import http_status
+from effectlog._core.client_errors.http_status import http_status
 
 __all__ = [
     "CARD_DECLINED_STRIPE",

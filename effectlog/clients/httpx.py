@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import httpx
 
-from effectlog._core.clients.httpx_adapters import AsyncKeyTransport, KeyAuth, KeyTransport
+from effectlog._core.sending_keys.httpx_adapters import AsyncKeyTransport, KeyAuth, KeyTransport
 
 
 class EffectKeyAuth(KeyAuth, httpx.Auth):

@@ -16,8 +16,8 @@ from email.message import Message
 from email.utils import format_datetime, parseaddr
 from typing import Final, TypeVar
 
-from effectlog._core.clients.one_request import check_stamped
 from effectlog._core.context import current_request
+from effectlog._core.sending_keys.one_request import check_stamped
 
 _NO_DOMAIN: Final = "effectlog.invalid"  # RFC 2606 reserves .invalid, so this is never a real host.
 _STAMPED: Final = ("message-id:", "date:")

@@ -8,7 +8,7 @@ from effectlog._base.internals.of_clients import is_a, raised_in
 from effectlog._base.model import MarkKind
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.writes import post_mark
-from effectlog._core.clients.failures import _group
+from effectlog._core.client_errors.failures import _group
 from effectlog.clients.failures import NOT_SENT
 from effectlog.destinations.responses import read_answer
 from effectlog.errors import CodecUnavailable, EncodingError

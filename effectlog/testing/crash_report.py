@@ -21,11 +21,11 @@ from effectlog._base.model import (
     RunState,
 )
 from effectlog._base.stored_phrases import VALUE_WAS_MISSING
-from effectlog._core.clients.stripe_mocks import HOW_TO_MOCK, is_mocked
-from effectlog._core.clients.stripe_sdk import is_stripe
 from effectlog._core.context import Request
 from effectlog._core.decorators.spec import EffectSpec
 from effectlog._core.effects.determinism.divergence import CURES, Divergence
+from effectlog._core.sending_keys.stripe_mocks import HOW_TO_MOCK, is_mocked
+from effectlog._core.sending_keys.stripe_sdk import is_stripe
 from effectlog._tools.operator.formats import awaited
 from effectlog.errors import EffectConflict
 from effectlog.store.rows import StoredRun

@@ -11,7 +11,7 @@ import requests
 from support import peers
 
 from effectlog._base.contract import Verdict
-from effectlog._core.clients.read_errors import may_be_5xx
+from effectlog._core.client_errors.read_errors import may_be_5xx
 from effectlog.clients.failures import CARD_DECLINED_STRIPE
 from effectlog.destinations import CHECKOUT_COM, GOCARDLESS, RESEND, SES, STRIPE
 

@@ -28,8 +28,8 @@ from support import peers
 from support.http_clients import Call, at, raised
 
 from effectlog._base.internals import of_clients
-from effectlog._core.clients.failures import WRAPS_NOT_SENT
-from effectlog._core.clients.read_errors import is_down, may_be_5xx, retry_delay_of, slow_down_delay_of
+from effectlog._core.client_errors.failures import WRAPS_NOT_SENT
+from effectlog._core.client_errors.read_errors import is_down, may_be_5xx, retry_delay_of, slow_down_delay_of
 from effectlog.clients import failures as groups
 from effectlog.clients.failures import NOT_SENT, NOT_SENT_SMTP, REFUSED_SMTP
 from effectlog.destinations.responses import read_answer

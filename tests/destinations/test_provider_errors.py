@@ -13,7 +13,7 @@ import pytest
 import requests
 
 from effectlog._base.contract import Destination, Verdict
-from effectlog._core.clients.read_errors import may_be_5xx
+from effectlog._core.client_errors.read_errors import may_be_5xx
 from effectlog.destinations import (
     ADYEN,
     ALL,

@@ -9,7 +9,7 @@ from effectlog._base.error_info import leaves, type_name, with_causes
 from effectlog._base.http_errors import status_behind
 from effectlog._base.model import AttemptOutcome, EffectState, ErrorInfo
 from effectlog._core.attempt.attempt import Attempt
-from effectlog._core.clients.read_errors import REFUSAL
+from effectlog._core.client_errors.read_errors import REFUSAL
 
 _COMPARED = re.compile(r'File ".*", line \d+|(?:HTTP status|Resend refused): \S+')
 """Messages are left out, because they often quote a request id."""

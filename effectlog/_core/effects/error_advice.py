@@ -14,7 +14,7 @@ from effectlog._base.http_errors import status_behind
 from effectlog._base.model import ErrorInfo
 from effectlog._base.printable import effect_command
 from effectlog._base.user_warnings import logger
-from effectlog._core.clients.http_status import answers_first_write, names_status
+from effectlog._core.client_errors.http_status import answers_first_write, names_status
 from effectlog._core.decorators.spec import EffectSpec
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.error_policy import REFUSALS, Facts, Outcome

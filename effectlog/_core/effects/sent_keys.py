@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from functools import lru_cache
 
-from effectlog._core.clients.stripe_sdk import is_stripe, is_v1, patch_on_import, patch_sdk
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.keys import operation_id
+from effectlog._core.sending_keys.stripe_sdk import is_stripe, is_v1, patch_on_import, patch_sdk
 from effectlog.store.rows import EffectRow
 
 _NOTE = "keys_per_account_in"

@@ -61,7 +61,7 @@ from effectlog._core.attempt.stop import (
     Unable,
     UnreadableHere,
 )
-from effectlog._core.clients.read_errors import retry_delay_of, slow_down_delay_of
+from effectlog._core.client_errors.read_errors import retry_delay_of, slow_down_delay_of
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.effects.error_fields import stored_fields
 from effectlog._core.effects.replay import released

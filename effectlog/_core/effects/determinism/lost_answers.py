@@ -26,8 +26,8 @@ from contextlib import suppress
 from effectlog._base.error_info import text_of, type_name
 from effectlog._base.model import ErrorInfo
 from effectlog._core.attempt.writes import post_mark
-from effectlog._core.clients.failures import GROUPS, groups_of
-from effectlog._core.clients.read_errors import REFUSAL
+from effectlog._core.client_errors.failures import GROUPS, groups_of
+from effectlog._core.client_errors.read_errors import REFUSAL
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.error_fields import CAUSE, as_raised, stored_fields
 from effectlog.errors import CodecUnavailable

@@ -14,8 +14,8 @@ from functools import partial
 
 from effectlog._base.contract import Destination, Verdict
 from effectlog._core.attempt.stop import Over, TimedOut
-from effectlog._core.clients.failures import smtp_codes
-from effectlog._core.clients.read_errors import is_down
+from effectlog._core.client_errors.failures import smtp_codes
+from effectlog._core.client_errors.read_errors import is_down
 from effectlog._core.context import Request
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.effects.sync_or_async import Sleep

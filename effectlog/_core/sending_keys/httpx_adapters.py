@@ -13,7 +13,7 @@ from functools import cache
 from typing import Any, ClassVar, Final
 
 from effectlog._base.internals.of_clients import is_a
-from effectlog._core.clients.one_request import (
+from effectlog._core.sending_keys.one_request import (
     Sending,
     is_token_request,
     key_header,

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from effectlog._base.http_errors import attribute, headers_of, status_of
 from effectlog._base.internals.of_clients import failed_to_connect, is_a, name_of, raised_in, wrapped_by
-from effectlog._core.clients.failures import WRAPS_NOT_SENT, smtp_codes
+from effectlog._core.client_errors.failures import WRAPS_NOT_SENT, smtp_codes
 from effectlog.errors import SlowDown
 
 # --- Server errors ------------------------------------------------------------------------------------------

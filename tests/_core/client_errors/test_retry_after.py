@@ -17,7 +17,7 @@ from support.polling import eventually
 
 from effectlog import Applied, EffectLog, Retry, RunFailed, RunState, durable_task, effect
 from effectlog._base.model import AttemptOutcome
-from effectlog._core.clients.read_errors import retry_delay_of
+from effectlog._core.client_errors.read_errors import retry_delay_of
 
 pytestmark = allows("no-key")
 

@@ -11,7 +11,7 @@ from typing import Final, Literal, TypeAlias
 from msgspec import Struct
 
 from effectlog._base.internals.of_clients import is_a
-from effectlog._core.clients.failures import NOT_SENT, never_connected
+from effectlog._core.client_errors.failures import NOT_SENT, never_connected
 
 _UNAUTHORIZED, _DECLINED, _IN_FLIGHT = 401, 402, 409
 _REFUSALS: Final = {

@@ -18,7 +18,7 @@ from urllib.parse import urljoin, urlsplit
 
 from msgspec import Struct
 
-from effectlog._core.clients.failures import NOT_SENT
+from effectlog._core.client_errors.failures import NOT_SENT
 from effectlog._core.context import Request, current_request
 from effectlog.errors import EffectConflict
 

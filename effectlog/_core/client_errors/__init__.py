@@ -1,0 +1,1 @@
+"""Reads what the error of a client library proves. ``effectlog.clients.failures`` is its public face."""

@@ -1,0 +1,1 @@
+"""Makes client libraries send the operation id as a key. ``effectlog.clients`` is its public face."""
