@@ -106,6 +106,7 @@ REWORDED = {
         f'"effectlog.effects.doubt.{inner}': '"effectlog._core.effects.settle_doubt.'
         for inner in ("look_up.", "waits_in_doubt.", "")
     },
+    "effectlog.worker.outcome.": "effectlog._core.execution.outcome.",
     **{
         f'setattr("effectlog.{room}.': f'setattr("effectlog._core.{room}.'
         for room in ("attempt", "effects", "engine", "features", "worker")
