@@ -31,6 +31,7 @@ CARDS = {
     "pm_ann_expired": "cus_ann",
     "pm_bob": "cus_bob",
     "pm_eve": "cus_eve",
+    "pm_kim": "cus_kim",
     "pm_sepa_debit": "cus_ann",
 }
 """Stripe's test cards, and the payment methods that are saved for a customer."""
@@ -41,7 +42,14 @@ TROUBLES = {
     "pm_card_authenticationRequired": "3-D Secure",
     "pm_eve": "3-D Secure",
 }
-DEFAULT_CARDS = {"cus_ann": "pm_ann", "cus_bob": "pm_bob", "cus_eve": "pm_eve", "cus_joe": None}
+DEFAULT_CARDS = {
+    "cus_ann": "pm_ann",
+    "cus_bob": "pm_bob",
+    "cus_eve": "pm_eve",
+    "cus_joe": None,
+    "cus_kim": None,
+}
+"""Saving a card doesn't make it the default: Joe has no card, and Kim has one."""
 
 CONFIRMING = {"payment_method", "off_session", "return_url", "error_on_requires_action"}
 CHOOSING = {"automatic_payment_methods", "allowed_payment_method_types", "payment_method_types"}
@@ -50,6 +58,7 @@ ROUTES = {
     r"POST /v1/payment_intents": ("create_intent", CREATING | CHOOSING | CONFIRMING),
     r"GET /v1/payment_intents/([^/]+)": ("read_intent", {"expand"}),
     r"POST /v1/payment_intents/([^/]+)/confirm": ("confirm_intent", CONFIRMING),
+    r"POST /v1/customers/([^/]+)": ("update_customer", {"invoice_settings"}),
     r"POST /v1/refunds": ("create_refund", {"payment_intent"}),
     r"POST /v1/checkout/sessions": ("create_session", {"mode", "line_items", "metadata", "success_url"}),
     r"GET /v1/checkout/sessions/([^/]+)": ("read_session", set()),
@@ -213,6 +222,16 @@ class Stripe(ThreadingHTTPServer):
             return intent | {"customer": expanded | {"deleted": True}}
         settings = {"default_payment_method": self.default_cards[customer]}
         return intent | {"customer": expanded | {"invoice_settings": settings}}
+
+    def update_customer(self, form: Form, name: str) -> Object:
+        if name not in self.default_cards:
+            raise Refusal(f"there is no customer {name!r}", 404, code="resource_missing")
+        # The SDK's CustomerUpdateParams: the payment method must be attached to the customer.
+        card = inside(form, "invoice_settings").get("default_payment_method", "")
+        if CARDS.get(card) != name:
+            raise Refusal(f"{card!r} isn't saved for {name}", param="invoice_settings")
+        self.default_cards[name] = card
+        return {"id": name, "object": "customer", "invoice_settings": {"default_payment_method": card}}
 
     def confirm_intent(self, form: Form, name: str) -> Object:
         intent = self.find(name, "payment_intent")

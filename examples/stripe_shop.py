@@ -84,7 +84,7 @@ def mail(kind: str, to: str, reference: str, number: int = 1) -> None:
 def ship(order: str) -> bool:
     headers = {"Idempotency-Key": effectlog.operation_id()}
     response = warehouse.post("/shipments", json={"order": order}, headers=headers)
-    if response.status_code == httpx.codes.CONFLICT:  # Out of stock. Never a key in flight.
+    if response.status_code == httpx.codes.CONFLICT:  # Here, 409 never means "still processing".
         return False
     response.raise_for_status()
     return True

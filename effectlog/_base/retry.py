@@ -90,11 +90,12 @@ class Retry:
     ) -> "Retry":
         """Return the policy of a task's ``retry="patient"``, with these fields changed.
 
-        By default, it retries a run for a day, at pauses of up to five minutes. An effect is resent freely if
-        ``not_applied=``, its contract or its look-up rules out a copy. Otherwise ``"resend"`` gets four
-        unanswered requests: the second in the next attempt, the third two minutes after the first, and the
-        fourth an hour after it. Then the run is held. Until a copy is due, the effect raises its earlier
-        error. The task's own errors are retried too, so list the deliberate ones in ``give_up_on``.
+        The default attempts and pauses last a day, so a shorter ``max_delay`` needs more ``max_attempts``.
+        An effect is resent freely if ``not_applied=``, its contract or its look-up rules out a copy.
+        Otherwise ``"resend"`` sends it at most four times without an answer: again in the next attempt, two
+        minutes after the first request, and an hour after it. Then the run is held. Until a copy is due, the
+        effect raises its earlier error. The task's own errors are retried too, so list the deliberate ones in
+        ``give_up_on``.
 
         Raises ConfigurationError if a value is invalid.
         """

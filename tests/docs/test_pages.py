@@ -7,17 +7,21 @@ import os
 import re
 import runpy
 import shlex
+import subprocess
+import sys
 from functools import cache
 from pathlib import Path
 
 import click
 import pytest
+from support import platforms
 from support.manual import DOCS, PAGES
 from support.platforms import KILLED
 from support.reader import is_shown, surprises
 from support.snippets import code_blocks, output_after, run_snippet, snippets
 from support.terminal import Terminal
 
+from effectlog import EffectLog
 from effectlog.cli.main import command_line
 
 ROOT = Path(__file__).parents[2]
@@ -133,12 +137,23 @@ def test_lines_can_be_read_in_an_editor() -> None:
 
 def test_the_first_example_resumes_after_its_kill_and_then_sends_nothing(tmp_path: Path) -> None:
     ((_, code),) = snippets(TEXTS[README])
-    killed = run_snippet(code, tmp_path, os.environ | {"CRASH": "1"})
-    second, third = run_snippet(code, tmp_path), run_snippet(code, tmp_path)
-    command = ".venv/bin/python billing.py"
-    seen = f"$ CRASH=1 {command}\n{killed.stdout}Killed\n$ {command}\n{second.stdout}"
-    assert code_blocks(TEXTS[README], "console") == [seen]
-    assert (killed.returncode, second.returncode, third.returncode, third.stdout) == (KILLED, 0, 0, "")
+    (tmp_path / "shop.py").write_text(code, encoding="utf-8")
+    worker = "effectlog worker shop --store shop.db"
+    command = [sys.executable, "-m", *worker.split()]
+    piped = {"cwd": tmp_path, "stdout": subprocess.PIPE, "text": True}
+    assert run_snippet(code, tmp_path).stdout == ""
+    killed = subprocess.run(command, env=os.environ | {"CRASH": "1"}, check=False, **piped)
+    with platforms.Process(command, **piped) as second, EffectLog(tmp_path / "shop.db") as log:
+        try:
+            log.sync.find_run("fulfil", "order:A-42").result(timeout=60)
+            assert run_snippet(code, tmp_path).returncode == 0
+            assert [run.state for run in log.sync.list_runs()] == ["succeeded"]
+        finally:
+            second.terminate()
+        resumed = second.stdout.read()
+    assert killed.returncode == KILLED
+    first = f"$ .venv/bin/python shop.py\n$ CRASH=1 .venv/bin/{worker}\n{killed.stdout}Killed\n"
+    assert code_blocks(TEXTS[README], "console") == [f"{first}$ .venv/bin/{worker}\n{resumed}"]
 
 
 START = ROOT / "docs" / "concepts.md"

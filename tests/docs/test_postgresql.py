@@ -17,9 +17,15 @@ from effectlog import EffectLog
 
 PAGE = read_page("operations/postgresql.md")
 SHOP = """
-import asyncio
+import asyncio, hashlib, os
 from contextlib import AsyncExitStack
-from effectlog import durable_task, effect
+from effectlog import EffectLog, durable_task, effect
+
+SHARDS = [EffectLog(url) for url in os.environ["SHARD_URLS"].split()]
+
+def log_for(key: str) -> EffectLog:
+    digest = hashlib.sha256(key.partition(":")[0].encode()).digest()
+    return SHARDS[int.from_bytes(digest) % len(SHARDS)]
 
 @effect(key="say")
 async def say(line: str) -> None:
@@ -40,7 +46,7 @@ async def main() -> None:
             await stack.enter_async_context(log)
             await stack.enter_async_context(log.worker())
         for key in os.environ["KEYS"].split():
-            run = await enqueue(ship, key, key)
+            run = await log_for(key).enqueue(ship.with_options(idempotency_key=key), key)
             await run.result(timeout=30)
             assert (await log_for(key).find_run(ship, key)).id == run.id
 
@@ -60,11 +66,9 @@ def test_a_reader_with_an_empty_database_sees_what_the_page_shows(postgres_url: 
 def test_a_key_runs_once_across_processes_until_the_shards_change(
     postgres_url: str, postgres_tables: str, postgres_database: str, tmp_path: Path
 ) -> None:
-    (recipe,) = code_blocks(PAGE.partition("## Beyond one server")[2], "py")
-
     def effects(*urls: str, seed: str) -> list[str]:
         variables = {"SHARD_URLS": " ".join(urls), "KEYS": " ".join(KEYS), "PYTHONHASHSEED": seed}
-        done = run_snippet(recipe + SHOP, tmp_path, os.environ | variables)
+        done = run_snippet(SHOP, tmp_path, os.environ | variables)
         assert done.returncode == 0, done.stderr
         return sorted(done.stdout.split())
 

@@ -110,6 +110,11 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(
         await page.wait_for_load_state()  # `expect` waits only five seconds.
         await expect(page.locator("h1")).to_contain_text("Tasks and effects")
 
+        # The search ignores a number, except in a heading that is at most twice as long.
+        for word, title in {"429": "A 429", "503": "A 503", "debounce": "Start and follow runs"}.items():
+            await page.goto(f"{site}search.html?q={word}")
+            await page.locator("#search-results").get_by_role("link", name=title).first.wait_for()
+
         await page.goto(f"{site}docs/guides/approvals.html")
         await page.locator(".highlight-console .copybtn").first.click()
         copied = await page.evaluate("navigator.clipboard.readText()")

@@ -82,7 +82,7 @@ def test_each_request_to_stripe_stands_where_a_test_sends_it() -> None:
         for path, text in texts.items()
         if (count := sum("signature" not in call for call in REQUEST.findall(text)))
     }
-    of_the_shop = {"stripe_shop.py": 6, "stripe.md": 1, "saved_cards.md": 3}
+    of_the_shop = {"stripe_shop.py": 6, "stripe.md": 1, "saved_cards.md": 4}
     assert found == of_the_shop | {"payment_stripe.py": 2, "providers.md": 1, "clients.md": 2}
 
 

@@ -51,10 +51,10 @@ def test_flasks_mail_is_sent_after_an_outage_without_another_click(scene: Scene,
     assert (scene.states(), scene.provider.applied) == (["succeeded"], {"mail": 1})
 
 
-@pytest.fixture(params=[0, 1], ids=["FastAPI", "Starlette"])
-def payments(request: pytest.FixtureRequest, scene: Scene, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
+@pytest.fixture
+def payments(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
     monkeypatch.setattr("effectlog._core.runs.request_deadline.LONGEST_WAIT", 0.1)
-    code = code_blocks(read_page("guides/idempotent_endpoints.md"), "python")[request.param]
+    (code,) = code_blocks(read_page("guides/idempotent_endpoints.md"), "python")
     return scene.load(
         "shop", code, {"return operation_id()": 'return str(send("POST", "charge", operation_id()))'}
     )

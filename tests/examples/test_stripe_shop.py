@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -12,6 +13,7 @@ import httpx
 import pytest
 import stripe
 from support.mail_server import SILENCE
+from support.manual import read_page
 from support.moved_time import DAY, HOUR, MINUTE
 from support.polling import eventually_sync
 from support.running_shop import SECRET, Shop
@@ -253,6 +255,18 @@ def test_three_failures_end_an_invoice_as_unpaid(shop: Shop, customer: str, conf
     del shop.stripe.default_cards["deleted"]
     assert done(shop) == ([], [], [], [NOTICE] * 3)
     assert (shop.state(INVOICE), shop.to_stripe.count(CONFIRM)) == ("unpaid", confirmations)
+
+
+def test_a_saved_card_is_charged_only_once_it_is_made_the_default(shop: Shop) -> None:
+    shop.bill("cus_kim")
+    shop.pass_time(HOUR)
+    assert (shop.mails, shop.to_stripe.count(CONFIRM)) == ([NOTICE], 0)
+    (step,) = re.findall(r"`(client.v1.customers.*?)`", read_page("guides/saved_cards.md"), re.DOTALL)
+    client = stripe.StripeClient("sk_test_local", base_addresses={"api": shop.to_stripe.url})
+    with pytest.raises(stripe.InvalidRequestError, match="isn't saved for cus_kim"):
+        eval(step, {"client": client, "customer": "cus_kim", "card": "pm_ann"})
+    eval(step, {"client": client, "customer": "cus_kim", "card": "pm_kim"})
+    assert done(shop) == (["pi_1"], [], [], [NOTICE, PAID])
 
 
 def test_an_intent_that_is_paid_between_the_read_and_the_confirmation_gets_no_notice(shop: Shop) -> None:

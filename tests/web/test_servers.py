@@ -26,7 +26,8 @@ __all__ = ["store"]
 
 TESTS = Path(__file__).parents[1]
 PAGE = read_page("guides/idempotent_endpoints.md")
-FASTAPI, STARLETTE = (code for _, code in snippets(PAGE))
+((_, FASTAPI),) = snippets(PAGE)
+STARLETTE = (TESTS / "apps/starlette_shop.py").read_text(encoding="utf-8")
 
 
 class Server:
@@ -130,7 +131,7 @@ def test_the_pages_fastapi_shop_survives_the_kill_that_the_page_describes(start,
     assert second.kill() == ""
 
 
-def test_the_pages_starlette_shop_needs_no_fastapi(start, tmp_path: Path) -> None:
+def test_a_starlette_shop_needs_no_fastapi(start, tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(f"import sys; sys.modules['fastapi'] = None\n{STARLETTE}")
     server = start("shop", tmp_path)
     first = server.post("A-42", {"cents": 1})

@@ -250,8 +250,8 @@ def _always(error: BaseException) -> bool:  # noqa: ARG001 - must match the Proo
 NOT_SENT_STRIPE: Final = _group(
     "NOT_SENT_STRIPE",
     "Stripe's client could not connect, or its API key was refused.\n\n"
-    "The client retries twice by default, and a connection failure after a retry proves nothing. Set\n"
-    "``stripe.max_network_retries = 0`` to leave retries to effectlog.",
+    "A connection failure after a retry proves nothing. A ``StripeClient`` doesn't retry by default, but\n"
+    "``stripe.Refund.create`` and its like retry twice unless you set ``stripe.max_network_retries = 0``.",
     {
         "stripe.AuthenticationError": _always,  # Earlier tries used the same invalid API key.
         "stripe.APIConnectionError": _by_stripe,

@@ -69,7 +69,7 @@ def test_attempts_requests_and_effects_are_as_promised(tmp_path):
     assert int(takeover) < 3000, "liveness decides, not the lease of 30 s"
     assert max(map(len, out.splitlines())) <= 100
     shown = code_blocks(README.read_text(encoding="utf-8"), "text")[0].splitlines()
-    assert len(shown) == 10
+    assert len(shown) == 6
     assert [line for line in out.splitlines() if line in shown] == shown
     assert list(tmp_path.iterdir()) == []
     assert gone(tmp_path)
