@@ -55,7 +55,9 @@ async def test_the_page_answers_each_question_after_an_outage_a_bug_and_a_kill(
 
     provider.go_down("503", 19 * MINUTE)
     runs += [await log.enqueue(receipt, *order) for order in (("A-2", "en"), ("A-3", "de"), ("A-4", "en"))]
-    await clock.work(log, 20 * MINUTE, step=5 * MINUTE)
+    await clock.work(log, 5 * MINUTE)
+    # Each run has just failed once more, and its pause has grown to minutes, so none ends among the commands.
+    await clock.work(log, 15 * MINUTE, step=15 * MINUTE)
     kill(worker.pid)
     worker = workers.start(bad_release)  # Its sign of life isn't twenty minutes old.
     await reported(log, worker.pid)
