@@ -104,6 +104,7 @@ def blocked(kind: str, size: int, others: int = RUNS) -> dict[str, Cost]:
 async def _blocked(url: str, statements: Callable[[], int], size: int, others: int) -> dict[str, Cost]:
     found: dict[str, Cost] = {}
     turn = _declared()
+    done.clear()  # An interrupted measurement leaves its runs there.
 
     @asynccontextmanager
     async def measured(phase: str, runs: int) -> AsyncIterator[None]:

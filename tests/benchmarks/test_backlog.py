@@ -23,11 +23,17 @@ async def test_a_larger_backlog_does_not_double_a_claims_cost(kind: str, size: i
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(900)
 @pytest.mark.usefixtures("own_schedules")
 @pytest.mark.gate_runs("300-sqlite")
 @pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgres)])
-@pytest.mark.parametrize("size", [300, pytest.param(10_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "size",
+    [
+        pytest.param(300, marks=pytest.mark.timeout(900)),
+        # A line moves one run at a time, which takes ten times as long beside other tests as alone.
+        pytest.param(10_000, marks=[pytest.mark.long, pytest.mark.timeout(3600)]),
+    ],
+)
 def test_a_longer_line_takes_no_more_statements_for_each_run(kind: str, size: int) -> None:
     short, long = (blocked(kind, runs, others=200) for runs in (30, size))
     for phase in ("joining the line", "leaving the line"):
