@@ -39,7 +39,26 @@ INTERRUPTED = {
     "killed-cancelled": app.buy_and_charge,
     "killed-wire": app.buy_and_wire,
     "killed-transfer": app.buy_and_transfer,
+    "killed-fallback": app.falls_back_and_is_killed,
 }
+UNDER_DEFAULTS = {
+    app.falls_back: (
+        *("over-waiting", "over-held", "over-failed", "over-retried"),
+        *("over-timeout-waiting", "over-timeout-failed"),
+    ),
+    app.falls_back_carefully: ("careful-waiting", "careful-held", "careful-failed", "careful-retried"),
+    app.has_diverged: ("warned-waiting", "warned-held", "warned-failed", "warned-retried"),
+    app.will_diverge: ("refunded-failed", "refunded-retried"),
+    app.returns_early: ("unmailed-failed", "unmailed-retried"),
+    app.charges_barely: ("bare-failed", "bare-retried", "bare-unsent-failed", "bare-bug-failed"),
+    app.charges_once: ("bare-once-failed", "bare-once-bug-retried"),
+    app.charges_patiently: ("bare-held",),
+    app.goes_on_from_a_doubt: ("bare-waiting",),
+    app.is_declined_after_a_doubt: ("declined-late-waiting",),
+}
+"""The last word of an order is the state in which it is left. A retried run has failed before."""
+OF_A_TENANT = ("acme-waiting", "acme-held", "acme-failed", "acme-retried")
+BY_STATE = [*OF_A_TENANT, *(order for orders in UNDER_DEFAULTS.values() for order in orders)]
 
 
 def until(holds: Callable[[], object]) -> None:
@@ -155,6 +174,8 @@ def enqueue_all(log: SyncLog) -> None:
     runs.enqueue(log, app.later_values, "later-values", app.LATER_VALUES)
     token = app.tenant.set("acme")
     runs.enqueue(log, app.keeps_codes, "acme")
+    for order in OF_A_TENANT:
+        runs.enqueue(log, app.serves_a_tenant, order)
     app.tenant.reset(token)
     log.pause_destination(app.PAUSED_BANK, by="Ada")
     for order in QUESTIONS:
@@ -173,6 +194,7 @@ def enqueue_all(log: SyncLog) -> None:
         app.keeps_a_status: ("not-found",),
         app.mails_patiently: ("copied", "hurried"),
         app.diverges: OTHER_WAYS,
+        **UNDER_DEFAULTS,
     }.items():
         for order in orders:
             runs.enqueue(log, task, order)
@@ -210,6 +232,19 @@ def help_the_worker(log: SyncLog) -> None:
     until(lambda: runs["put-off"].record().error)
     until(lambda: "over" in {mark.kind for mark in runs["too-late"].record().marks})
     until(lambda: any(schedule.last_run for schedule in log.list_schedules()))
+    until(lambda: is_held_or_hurried(runs["bare-held"]))
+    for order in BY_STATE:
+        runs.reach(order.rpartition("-")[2].replace("retried", "failed"), order)
+    runs.enqueue(log, app.charges_patiently, "bare-patient")
+    until(lambda: (error := runs["bare-patient"].record().error) and "not sent again yet" in error.message)
+
+
+def is_held_or_hurried(run: SyncRun[Any]) -> bool:
+    """A patient run is held after its fourth request, which is due only after an hour."""
+    if run.record().state == "held":
+        return True
+    command("retry", "--now", run.id).wait()
+    return False
 
 
 def interrupt_payments(log: SyncLog) -> None:
@@ -217,7 +252,9 @@ def interrupt_payments(log: SyncLog) -> None:
     runs.enqueue(log, app.books_all_or_nothing, "killed-undo")
     for order, task in INTERRUPTED.items():
         runs.enqueue(log, task, order)
+    runs.enqueue(log, app.charges_barely, "killed-bare")
     runs.have_requested(*INTERRUPTED)
+    until(lambda: "bare:killed-bare" in dict(requests(app.LEDGER)))
     until(lambda: any(what.startswith("cancel:killed-undo flight") for what, _ in requests(app.LEDGER)))
     runs["killed-cancelled"].cancel(force=True)
 
@@ -231,7 +268,8 @@ def leave_the_rest(log: SyncLog) -> None:
     runs["held"].send("asked by no run", "unused", by="Ada")
     log.approve(runs["approved-last"].id, "payout:approved-last", by="Ada")
     log.reject(runs["rejected-last"].id, "payout:rejected-last", by="Ada", reason="zu teuer")
-    runs["retried"].retry()
+    for order in ("retried", *(one for one in BY_STATE if one.endswith("retried"))):
+        runs[order].retry()
     assert command("retry", "--now", runs["hurried"].id).wait() == 0
     runs.reach("failed", "closed")
     log.cancel_runs(state="failed", idempotency_key="closed")

@@ -1,8 +1,8 @@
 """Makes the folder of a commit beside this file: a store of each database as that build leaves it.
 
-    .venv/bin/python tests/released/stores/make_store.py 6eef58e
+    .venv/bin/python tests/released/stores/make_store.py 8d6c0a2
 
-``fill_store.py`` fills it, on that build.
+``fill_store.py`` fills it, on that build. With a second word ``tenants``, ``tenants_app.py`` fills ``tenants/``.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from functools import partial
 from pathlib import Path
 
 HERE = Path(__file__).parent
@@ -43,6 +44,18 @@ def make(commit: str, database: str, store: str) -> Path:
     return sample
 
 
+def make_tenants(commit: str, database: str, store: str, url: str) -> Path:
+    """Let the tenants of the database at ``url`` fill a store, and return its folder of the sample."""
+    sample = HERE / "tenants" / database
+    sample.mkdir(parents=True)
+    with tempfile.TemporaryDirectory() as folder, (sample / "requests.txt").open("w") as requests:
+        shutil.copy(HERE / "tenants_app.py", folder)
+        for form in ("bare", "recipe"):
+            command = [sys.executable, "tenants_app.py", url, store, form, "make"]
+            subprocess.run(command, cwd=folder, env=environment_of(commit), stdout=requests, check=True)
+    return sample
+
+
 def keep(content: bytes, path: Path) -> None:
     path.write_bytes(gzip.compress(content, mtime=0))
 
@@ -53,16 +66,17 @@ def dumped(url: str) -> bytes:
     return _ONLY_FOR_ITS_OWN_VERSION.sub("", done.stdout).encode()
 
 
-def main(commit: str) -> None:
+def main(commit: str, kind: str = "") -> None:
+    server = Server().start()
+    fill = partial(make_tenants, url=server.url) if kind == "tenants" else make
     with tempfile.TemporaryDirectory() as folder:
         store = Path(folder) / "runs.db"
-        sample = make(commit, "sqlite", str(store))
+        sample = fill(commit, "sqlite", str(store))
         keep(store.read_bytes(), sample / STORES["sqlite"])
-    server = Server().start()
-    sample = make(commit, "postgres", server.url)
+    sample = fill(commit, "postgres", server.url)
     keep(dumped(server.url), sample / STORES["postgres"])
     server.stop()
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(*sys.argv[1:])

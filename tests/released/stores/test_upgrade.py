@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.polling import eventually_sync
 from support.postgres_server import copied_database
 from support.released_builds import FIRST, LATEST, SECOND
@@ -93,6 +94,26 @@ ENDS = {
     "line-3": "['line-2', 'line-1']",
     "not-found": "True",
     "hurried": "'mailed hurried'",
+    "killed-fallback": "'charged killed-fallback'",
+    "declined-late-waiting": "'declined'",
+    "bare-waiting": "'ch_bare-waiting'",
+    **{f"{kind}-held": f"'wired {kind}-held'" for kind in ("over", "careful", "warned")},
+    **{
+        f"{kind}-{state}": result.format(f"{kind}-{state}")
+        for kind, result, states in [
+            ("over", "'ch_{}'", "waiting failed retried timeout-waiting timeout-failed"),
+            ("careful", "'ch_{}'", "waiting failed retried"),
+            ("warned", "'ch_{}/new'", "waiting failed retried"),
+            ("refunded", "'ch_{}/shipping'", "failed retried"),
+            ("unmailed", "'paid before'", "failed retried"),
+            ("bare", "'charged {}'", "held patient failed retried unsent-failed bug-failed"),
+            ("bare-once", "'charged {}'", "failed bug-retried"),
+            ("killed", "'charged {}'", "bare"),
+            ("acme", "['ch_{}', 'acme']", "waiting failed retried"),
+            ("acme", "['wired {}', 'acme']", "held"),
+        ]
+        for state in states.split()
+    },
 }
 """What some runs return that had not succeeded when the store was left."""
 
@@ -205,6 +226,14 @@ def test_commands_migrate_and_read_the_store_of_an_earlier_build(
     assert terminal.inside("doctor", "--json").json["states"].items() >= states.items()
 
 
+def with_its_warnings(sample: Path) -> Any:
+    """The later samples have runs that make mistakes on purpose."""
+    makes_them = "bare:bare-failed" in dict(requests(sample / "ledger.jsonl"))
+    return pytest.param(
+        sample, marks=[allows("no-key", "another-way", "not-called", "caught-doubt")] * makes_them
+    )
+
+
 def pay_by_card(app: Any) -> None:
     """Finish the runs that only a call can resume."""
     with pytest.raises(PermissionError):
@@ -219,6 +248,7 @@ def pay_by_card(app: Any) -> None:
 
 @pytest.mark.slow
 @pytest.mark.gate_runs("* sqlite", f"{FIRST} postgres", f"{SECOND} postgres", f"{LATEST} postgres")
+@pytest.mark.parametrize("sample", [*map(with_its_warnings, SAMPLES)], ids=name_of)
 def test_a_worker_finishes_stored_runs_and_resends_no_completed_effect(
     sample: Path, store: str, app: Any
 ) -> None:
@@ -259,7 +289,8 @@ def check_requests(before: dict[str, Any], after: dict[str, Any], sent: Counter[
             assert differences(effect, now) == {}
         if effect["key"] != "wire:held-anew":  # Ada has asked for another id.
             assert now["operation_id"] == effect["operation_id"]
-        assert now["requests"] == sum(sent[id_] for id_ in {effect["operation_id"], now["operation_id"]})
+        names = {effect["operation_id"], now["operation_id"], effect["key"]}  # Some send no id.
+        assert now["requests"] == sum(sent[name] for name in names)
     assert all(effect["requests"] == sent[effect["operation_id"]] == 1 for effect in effects.values())
 
 
