@@ -9,6 +9,7 @@ for each page in turns, and prints the median in milliseconds beside that of a s
 from __future__ import annotations
 
 import asyncio
+import re
 import statistics
 import sys
 import time
@@ -40,13 +41,14 @@ async def pages(url: str) -> dict[str, float]:
             "find an order": f"/runs?find={held.id}",
             "doubts": "/doubts",
             "one run": f"/runs/{held.id}",
-            "decide": f"/runs/{oldest.run_id}/resolve?key={oldest.effect.key}",
-            "retry the dead letters of one cause": "/retry?state=failed&message=order+1%3A+answered+0",
+            "decide": f"/runs/{oldest.run_id}/resolve?effect={oldest.effect.operation_id}",
             "workers": "/workers",
             "schedules": "/schedules",
         }
-        took: dict[str, list[float]] = {name: [] for name in paths}
         async with httpx.AsyncClient(transport=transport, base_url="http://page") as client:
+            cause = re.findall(r"cause=[^&\"]+", (await client.get("/")).text)[0]
+            paths["retry the dead letters of one cause"] = f"/retry?{cause}"
+            took: dict[str, list[float]] = {name: [] for name in paths}
             for _ in range(ROUNDS):
                 for name, path in paths.items():
                     begun = time.perf_counter()

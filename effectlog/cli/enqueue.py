@@ -50,7 +50,7 @@ def enqueue(cli: Invocation, task: str, arguments: str, key: str | None) -> None
         try:
             made = await log.enqueue(keyed, *args, **kwargs)
         except IdempotencyConflict:
-            # Version 0.1 parsed 19.90 as Decimal("19.9"). The same command must still match its runs.
+            # A stored run may have 19.90 as Decimal("19.9"), and the same command must match it.
             rounded, named = _call_arguments(found, as_floats(given))
             made = await log.enqueue(keyed, *rounded, **named)
         await _print_made([made], options_of(keyed).idempotency_key, as_json=cli.as_json)

@@ -1,11 +1,11 @@
-"""Lists what a mark can be: the form of its key, its meaning, and the first release that writes it.
+"""Lists what a mark can be: the form of its key, and its meaning.
 
 A mark is a journal entry that involves no request. Its kind and its key identify it within its run. The forms
 are part of the stored format, so add a new one rather than change one. In them, ``{effect}`` is an effect's
 key, and ``{attempt}`` the number of the attempt that wrote the mark.
 
 Any other mark of the kinds ``TIMER``, ``OVER``, ``SIGNAL`` and ``FACT`` has the user's own key, and one of
-``RESULT`` has a run's id. ``MarkKind`` gives their meanings. All five kinds exist since 0.1.
+``RESULT`` has a run's id. ``MarkKind`` gives their meanings.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ class Form:
     form uses the member's name, as the marks of unfinished runs do. Only calls look those marks up.
     """
 
-    def __init__(self, template: str, *, since: str, kind: MarkKind = NOTE, formatted: bool = False) -> None:
-        self.template, self.since, self.kind, self._formatted = template, since, kind, formatted
+    def __init__(self, template: str, *, kind: MarkKind = NOTE, formatted: bool = False) -> None:
+        self.template, self.kind, self._formatted = template, kind, formatted
         texts = re.split(r"\{\w+\}", template)
         self._format, self._pattern = "{}".join(texts), "(?s)" + "(.*?)".join(map(re.escape, texts))
         self.prefix = texts[0]
@@ -60,68 +60,68 @@ class Form:
 
 # --- Approvals ----------------------------------------------------------------------------------------------
 
-QUESTION = Form("{number}:{effect}", since="0.1", kind=MarkKind.QUESTION, formatted=True)
+QUESTION = Form("{number}:{effect}", kind=MarkKind.QUESTION, formatted=True)
 """An effect's question, counted from 1. Its ``ANSWER`` or its ``VOID`` mark has the same key."""
 
 # --- An effect in doubt -------------------------------------------------------------------------------------
 # The first four store a time. Their ``{doubt}`` changes with each new request and each requested look-up.
 
-SENT_AT = Form("sent:{doubt}:{effect}", since="0.1")
+SENT_AT = Form("sent:{doubt}:{effect}")
 """When all of the effect's requests had been sent."""
-LOOKED_UP_AT = Form("asked:{doubt}:{effect}", since="0.1")
+LOOKED_UP_AT = Form("asked:{doubt}:{effect}")
 """When its look-ups began."""
-UNKNOWN_AT = Form("answered:{doubt}:{effect}", since="0.1")
+UNKNOWN_AT = Form("answered:{doubt}:{effect}")
 """When a look-up first returned ``Unknown``."""
-OWNERS_DEAD_AT = Form("dead:{doubt}:{effect}", since="0.1")
+OWNERS_DEAD_AT = Form("dead:{doubt}:{effect}")
 """When all earlier owners that might still send it were found dead."""
-LOOK_AGAIN = Form("again:{version}:{effect}", since="0.1")
+LOOK_AGAIN = Form("again:{version}:{effect}")
 """An operator has requested a new look-up. The version of the effect's row makes the key unique."""
-LOST_ANSWER = Form("lost/{effect}", since="0.4", formatted=True)
-"""The first error that left a request unanswered. Since 0.6, ``by`` is set if that call made one write."""
-UNSENT = Form("unsent/{requests}/{effect}", since="0.4", formatted=True)
+LOST_ANSWER = Form("lost/{effect}", formatted=True)
+"""The first error that left a request unanswered. ``by`` may say that the call made one write."""
+UNSENT = Form("unsent/{requests}/{effect}", formatted=True)
 """After this many requests, only undeclared errors such as a refused connection cause the doubt."""
-COPY_NOW = Form("now/{requests}/{effect}", since="0.7")
+COPY_NOW = Form("now/{requests}/{effect}")
 """An operator wants the request that follows this many at once, even if it is a copy that isn't due."""
 
 # --- The branch that an attempt took ------------------------------------------------------------------------
 
-REFUSAL = Form("refusal/{attempt}.{position}/{effect}", since="0.3")
+REFUSAL = Form("refusal/{attempt}.{position}/{effect}")
 """An event in the life of an effect's caught ``not_applied=`` errors. ``by`` says which:
 
 - raised: the effect raised the error in ``value``, and the task went on to the step in ``evidence``.
 - sent: an attempt sends the effect after it has replayed all of those errors.
 - lifted: the errors so far are no longer replayed.
 """
-FOLLOWED = Form("way/followed/{attempt}/{effect}", since="0.4")
+FOLLOWED = Form("way/followed/{attempt}/{effect}")
 """Another step followed the effect's error. ``by`` is set if that step began in the error's handler."""
-COLLECTED = Form("way/collected/{attempt}/{effect}", since="0.4")
+COLLECTED = Form("way/collected/{attempt}/{effect}")
 """The task raised the effect's error in a group, as a failed item of a batch."""
-DIVERGED = Form("way/diverged/{attempt}/{step}", since="0.4")
+DIVERGED = Form("way/diverged/{attempt}/{step}")
 """The step went ahead on another branch. ``evidence`` names it, and the first step that it skipped."""
-INSIDE = Form("way/inside/{attempt}/{run}", since="0.4")
+INSIDE = Form("way/inside/{attempt}/{run}")
 """An effect's function created the runs in ``evidence``, so a replay of that effect skips them."""
 BRANCH_NOTES = (FOLLOWED, COLLECTED, DIVERGED, INSIDE)
 
 # --- ``once`` and undo --------------------------------------------------------------------------------------
 
-ONCE = Form("effectlog:once:{task_and_key}", since="0.1", kind=MarkKind.FACT)
+ONCE = Form("effectlog:once:{task_and_key}", kind=MarkKind.FACT)
 """The id and the fingerprints of the run that ``once`` has joined for a task and a run key."""
-UNDO_OF = Form("effectlog:undo-of:{run}", since="0.1", kind=MarkKind.FACT)
+UNDO_OF = Form("effectlog:undo-of:{run}", kind=MarkKind.FACT)
 """The id of the run that undoes this joined run."""
-UNDO_BEGUN = Form("effectlog:undo", since="0.1", kind=MarkKind.FACT)
+UNDO_BEGUN = Form("effectlog:undo", kind=MarkKind.FACT)
 """The run's undo has begun, so the run is never retried. ``by`` says who began it."""
-UNDO_ARGUMENTS = Form("undo:{effect}", since="0.1")
+UNDO_ARGUMENTS = Form("undo:{effect}")
 """The arguments for the effect's undo. ``by`` has the undo's name, and ``evidence`` the effect's position."""
 
 # --- Django's mail, and agents ------------------------------------------------------------------------------
 
-MAIL_BODY = Form("mail_body/{mail}/{fingerprint}", since="0.2")
+MAIL_BODY = Form("mail_body/{mail}/{fingerprint}")
 """The fingerprint of a mail's body, for the time before the mail's effect has a *started* record."""
-MAIL_STATUS = Form("mail_status/{operation}/{requests}", since="0.2")
+MAIL_STATUS = Form("mail_status/{operation}/{requests}")
 """A sent mail's ``anymail_status``."""
-AGENT_TOOLS = Form("{agent}/tools", since="0.1", kind=MarkKind.FACT)
+AGENT_TOOLS = Form("{agent}/tools", kind=MarkKind.FACT)
 """This run of an agent has called a tool."""
-AGENT_CALLER = Form("{agent}/caller", since="0.2", kind=MarkKind.FACT)
+AGENT_CALLER = Form("{agent}/caller", kind=MarkKind.FACT)
 """The tool call that was the first to give the agent this input."""
-TOOL_REFUSED = Form("{call}/refused", since="0.1", kind=MarkKind.FACT)
+TOOL_REFUSED = Form("{call}/refused", kind=MarkKind.FACT)
 """The text that the model gets for the failure of a tool's own run."""

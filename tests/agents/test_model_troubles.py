@@ -6,6 +6,7 @@ import sys
 from contextlib import ExitStack
 
 import pytest
+from support import ROOT
 from support.allowed_warnings import allows
 from support.model_server import SDKS, agent_of, agent_with_mcp, model_server, read_events, sdk_model
 from support.moved_time import HOUR, MINUTE, clock, log
@@ -13,7 +14,6 @@ from support.on_each_store import reached, store
 from support.platforms import Process, kill
 from support.polling import eventually
 from support.providers import providers, send_async, task
-from support.released_builds import ROOT
 from support.terminal import Terminal
 
 from effectlog import Applied, NotApplied, Retry, durable_task, effect

@@ -1,7 +1,4 @@
-"""A shop whose router reads from replicas: ``python django_replica.py STEP``, in the databases' folder.
-
-The steps that a test gives to version 0.2 use only its API.
-"""
+"""A shop whose router reads from replicas: ``python django_replica.py STEP``, in the databases' folder."""
 
 # ruff: noqa: DJ008
 import random

@@ -1,9 +1,6 @@
-"""One worker of a fleet, of this build or an earlier one. It exchanges signals with its test as files."""
+"""One worker of a fleet. It exchanges signals with its test as files."""
 
 import asyncio
-import json
-import os
-import sys
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -13,7 +10,6 @@ from itertools import product
 from pathlib import Path
 from typing import Any
 
-import effectlog
 from effectlog import EffectLog, Retry, current_attempt, durable_task, effect, operation_id
 from effectlog.store.postgres import PostgresStore
 from effectlog.testing.destinations import send
@@ -117,19 +113,12 @@ async def work(url: str, folder: Path, point: str, lease: float) -> None:
         stopping(store, gate)
     log = EffectLog(store, lease=lease)
     async with log, log.worker(name=folder.name, tasks=list(TASKS.values()), concurrency=len(CASES)):
-        (folder / "ready").symlink_to(effectlog.__file__)
+        (folder / "ready").touch()
         await asyncio.to_thread(wait_for, folder / "drain")
 
 
-def main(settings: list[Any], environment: dict[str, str] | None = None) -> None:
-    """``environment`` selects an earlier build."""
+def main(settings: list[Any]) -> None:
     global gate, destination  # noqa: PLW0603 - a process has one worker
-    if environment:
-        os.execve(sys.executable, [sys.executable, __file__, json.dumps(settings)], environment)
     url, destination, folder, point, lease = settings
     gate = Gate(Path(folder), point)
     asyncio.run(work(url, Path(folder), point, lease))
-
-
-if __name__ == "__main__":
-    main(json.loads(sys.argv[1]))

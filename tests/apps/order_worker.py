@@ -1,13 +1,9 @@
-"""A worker, of this build or an earlier one, whose runs report to their test and wait for its answer."""
+"""A worker whose runs report to their test and wait for its answer."""
 
 import asyncio
 import contextlib
-import inspect
-import os
-import sys
 from typing import Any
 
-import effectlog
 from effectlog import Destination, EffectLog, Rate, current_attempt, durable_task, effect
 
 RATE = Rate(10, per=1)
@@ -15,7 +11,7 @@ MAIL = Destination("ordered mail", on_repeat="ignores", rate=RATE)
 
 
 def declare(port: int) -> dict[str, Any]:
-    """Return the tasks by name. An earlier build declares them without the options that it lacks."""
+    """Return the tasks by name."""
 
     async def report(kind: str, who: str) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -34,8 +30,7 @@ def declare(port: int) -> dict[str, Any]:
             if mails:
                 await mail(who)
 
-        known = {key: value for key, value in options.items() if f" {key}:" in inspect.getdoc(durable_task)}
-        return durable_task(name=name, **known)(body)
+        return durable_task(name=name, **options)(body)
 
     return {
         "bulk": task("bulk"),
@@ -46,19 +41,11 @@ def declare(port: int) -> dict[str, Any]:
     }
 
 
-async def work(store: str, port: str, name: str, slots: str) -> None:
-    tasks = list(declare(int(port)).values())
-    async with EffectLog(store, lease=600) as log, log.worker(name=name, tasks=tasks, concurrency=int(slots)):
+async def work(store: str, port: int, name: str, slots: int) -> None:
+    tasks = list(declare(port).values())
+    async with EffectLog(store, lease=600) as log, log.worker(name=name, tasks=tasks, concurrency=slots):
         await asyncio.Event().wait()
 
 
-def main(settings: list[str], environment: dict[str, str] | None = None) -> None:
-    """``environment`` selects an earlier build."""
-    if environment:
-        os.execve(sys.executable, [sys.executable, __file__, *settings], environment)
+def main(*settings: Any) -> None:
     asyncio.run(work(*settings))
-
-
-if __name__ == "__main__":
-    assert effectlog.__file__.startswith(os.environ["PYTHONPATH"])
-    main(sys.argv[1:])

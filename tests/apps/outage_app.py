@@ -1,4 +1,4 @@
-"""Payouts to a bank that files in the current folder control. Earlier builds can import it too."""
+"""Payouts to a bank that files in the current folder control."""
 
 import os
 import threading
@@ -6,9 +6,7 @@ from pathlib import Path
 
 from effectlog import Destination, durable_task, effect
 
-BANK = Destination(
-    "bank", account="live", **({"pause_after": 2} if hasattr(Destination("x"), "pause_after") else {})
-)
+BANK = Destination("bank", account="live", pause_after=2)
 
 
 @effect(key="pay:{number}", destination=BANK, in_doubt="hold")

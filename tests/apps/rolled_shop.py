@@ -1,4 +1,4 @@
-"""A shop whose workers and desks are of two builds at a time, so it uses nothing that 6eef58e did not offer.
+"""A shop whose workers and desks are of two builds at a time, so it uses only what the last release offers.
 
 An order has three payments under way at once, one for each answer to a doubt; then it waits for whatever a
 run can wait for. As a program this is a desk: it takes orders, and decides what people are asked.
@@ -128,13 +128,11 @@ def decide(log: EffectLog) -> None:
     for question in log.sync.list_questions():
         log.sync.approve(question.run_id, question.effect_key, by="desk", question=question.id)
     held = [doubt for doubt in log.sync.list_doubts() if doubt.state is RunState.HELD]
-    wires = {doubt.run_id: doubt.effect.operation_id for doubt in held if doubt.effect.key.startswith("wire")}
-    for operation in wires.values():
-        log.sync.resolve(operation_id=operation, answer=Applied("wired"), by="desk")
     for doubt in held:
-        # 6eef58e leaves a run held whose wire was answered before a worker had asked for the transfer.
-        if doubt.run_id not in wires and doubt.effect.key.startswith("transfer"):
-            operation = doubt.effect.operation_id
+        operation = doubt.effect.operation_id
+        if doubt.effect.key.startswith("wire"):
+            log.sync.resolve(operation_id=operation, answer=Applied("wired"), by="desk")
+        elif doubt.effect.key.startswith("transfer"):
             log.sync.resolve(operation_id=operation, answer=asyncio.run(asked(operation)), by="desk")
     for run in log.sync.list_runs(task=sell, state=RunState.WAITING):
         if run.waiting is not None and run.waiting.kind is MarkKind.SIGNAL:

@@ -6,8 +6,8 @@ import shutil
 from pathlib import Path
 
 import pytest
+from support import ROOT
 from support.new_store import new_store
-from support.released_builds import ROOT
 from support.terminal import Terminal
 
 

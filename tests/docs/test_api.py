@@ -12,9 +12,7 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
-from released.face.offered import FOR_PROGRAMS, offered
-from released.face.package import package
-from released.face.python_names import class_of, is_ours
+from support.public_names import FOR_PROGRAMS, fixtures, offered
 from support.snippets import code_blocks, run_snippet
 
 import effectlog
@@ -32,8 +30,20 @@ NOT_FOR_USERS = {
     "DestinationServer.server_bind",
 }
 """Members without an underscore that only effectlog or a base class uses."""
-ADAPTERS = ("effectlog.agents", "effectlog.clients")
-"""Their classes override the methods of another library, which is their only caller."""
+INSIDE = {
+    "abandon",
+    "apply",
+    "inherited",
+    "on_move",
+    "options",
+    "read",
+    "run_service",
+    "spec",
+    "with_call_options",
+}
+"""The same, in any class."""
+OPAQUE = ("effectlog.agents", "effectlog.clients", "effectlog.store")
+"""Only another library or effectlog itself calls the methods of their classes."""
 
 
 @pytest.mark.slow
@@ -66,11 +76,11 @@ def test_no_public_name_is_missing_and_each_path_can_be_imported() -> None:
 
     missing = set()
     for (name, _), cls in public.items():
-        if inspect.isclass(cls) and not cls.__module__.startswith(ADAPTERS):
-            bases = [shown.get((base.__name__, id(base)), "") for base in cls.__mro__ if is_ours(base)]
-            described = class_of(cls, set())
-            for member in (*described.get("values", ()), *described.get("methods", ())):
-                written = member.partition("=")[0]
+        if inspect.isclass(cls) and not cls.__module__.startswith(OPAQUE):
+            ours = [base for base in cls.__mro__ if str(base.__module__).partition(".")[0] == "effectlog"]
+            bases = [shown.get((base.__name__, id(base)), "") for base in ours]
+            members = {one for base in ours for one in (*vars(base).get("__annotations__", ()), *vars(base))}
+            for written in members - INSIDE:
                 listed = rf"(?m)^### `\w+\.{written}`|^- `{written}`|\[`{written}`\]|[ (]{written}: "
                 if not written.startswith("_") and not re.search(listed, "".join(bases)):
                     missing.add(f"{name}.{written}")
@@ -78,7 +88,7 @@ def test_no_public_name_is_missing_and_each_path_can_be_imported() -> None:
 
 
 def test_the_page_has_every_fixture() -> None:
-    assert sorted(re.findall(r"(?m)^## fixture `(\w+)`", PAGE)) == package()["fixtures"]
+    assert sorted(re.findall(r"(?m)^## fixture `(\w+)`", PAGE)) == fixtures()
 
 
 def test_the_page_shows_no_private_name_and_no_bare_signature() -> None:
@@ -158,12 +168,12 @@ def test_the_names_that_help_lists_exist() -> None:
     listed = {name for row in names.strip().splitlines() for name in row.partition(";")[0].split()[1:]}
     assert {name.rstrip(",") for name in listed} <= {*effectlog.__all__, "carry", "caused_by"}
     public = {path.split(".")[1] for path in FOR_PROGRAMS if "." in path}
-    assert {*re.findall(r"(?m)^\w+", modules)} == public - {"log", "runs", "sync"}  # Only return types.
+    assert {*re.findall(r"(?m)^\w+", modules)} == public - {"log", "sync"}  # Only return types.
 
 
 def test_help_names_the_fixtures_of_the_plugin() -> None:
-    fixtures, _ = blocks(effectlog.testing)
-    assert sorted(re.findall(r"(?m)^\w+", fixtures)) == package()["fixtures"]
+    listed, _ = blocks(effectlog.testing)
+    assert sorted(re.findall(r"(?m)^\w+", listed)) == fixtures()
 
 
 @pytest.mark.slow

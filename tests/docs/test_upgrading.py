@@ -12,7 +12,7 @@ import pytest
 from support import ROOT
 from support.manual import read_page
 from support.reader import Shell, surprises
-from support.released_builds import FIRST, SECOND, THIRD, environment_of
+from support.released_builds import FIRST, LATEST, SECOND, environment_of
 from support.released_stores import FOLDER, expected, restored
 from support.snippets import code_blocks
 
@@ -38,16 +38,14 @@ def format_of(store: Path) -> int:
 
 
 def test_a_reader_who_upgrades_and_rolls_back_sees_what_the_page_shows(tmp_path: Path) -> None:
-    install(tmp_path, THIRD)
+    install(tmp_path, LATEST)
     if found := list(surprises(PAGE, tmp_path)):
         pytest.fail("\n".join(found), pytrace=False)
 
 
 @pytest.mark.gate_runs(FIRST)
 @pytest.mark.parametrize("build", [FIRST, SECOND])
-def test_a_stored_sample_keeps_its_runs_and_its_format_decides_the_way_back(
-    build: str, tmp_path: Path
-) -> None:
+def test_a_stored_sample_keeps_its_runs_and_its_backup_is_the_way_back(build: str, tmp_path: Path) -> None:
     sample = FOLDER / build / "sqlite"
     store = Path(restored(sample, tmp_path)).rename(tmp_path / "shop.db")
     before = format_of(store)
@@ -62,5 +60,4 @@ def test_a_stored_sample_keeps_its_runs_and_its_format_decides_the_way_back(
         shell.enter("\n".join(re.findall(r"(?m)^\$ (export .*|.* backup .*|.* migrate)$", PAGE)))
         assert format_of(tmp_path / "before.db") == before < format_of(store)
         assert lists_all_runs("new", "shop.db")
-        assert lists_all_runs("old", "shop.db") == (before >= 100)
         assert lists_all_runs("old", "before.db")

@@ -9,8 +9,8 @@ from contextlib import ExitStack
 
 import pytest
 
+from support import ROOT
 from support.platforms import Process
-from support.released_builds import ROOT
 
 
 class Workers:

@@ -11,6 +11,7 @@ from effectlog import (
     EffectLog,
     EffectLogError,
     Retry,
+    Run,
     SlowDown,
     current_log,
     durable_task,
@@ -87,3 +88,8 @@ async def finish(log: EffectLog, *runs: object) -> None:
         for run in runs:
             with pytest.raises(EffectLogError):
                 await run.result(timeout=30)  # type: ignore[attr-defined]
+
+
+async def first_id(run: Run[object]) -> str:
+    """Return what the address of a decision has for the run's first effect."""
+    return (await run.record()).effects[0].operation_id

@@ -32,7 +32,7 @@ def gate(order):
 
 
 def until(look: Callable[[], T | None], patience: float = 40.0) -> T:
-    """Return the first true value of ``look``. The tests of earlier builds import this name too."""
+    """Return the first true value of ``look``."""
     return eventually_sync(look, timeout=patience, interval=0.02)
 
 

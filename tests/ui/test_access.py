@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import httpx
 import pytest
 from axe_playwright_python.async_playwright import Axe
-from support.page_shop import finish, fulfil, greet, pay_out, ship
+from support.page_shop import finish, first_id, fulfil, greet, pay_out, ship
 from support.polling import eventually
 
 from effectlog import EffectLog
@@ -59,7 +59,7 @@ async def test_who_may_only_look_is_shown_no_form_and_no_value(
     assert await page.get_by_role("link", name="Decide").count() == 0
     assert await page.get_by_role("link", name="Cancel").count() == 0
     for path in (
-        f"runs/{run.id}/resolve?key=charge%3Asecret-order",
+        f"runs/{run.id}/resolve?effect={await first_id(run)}",
         f"runs/{run.id}/cancel",
         "cancel?state=held",
     ):
@@ -118,7 +118,7 @@ async def test_a_strangers_form_is_refused_unread_and_no_response_reveals_a_run(
         "/retry",
         "/cancel",
         f"/resolve?effect={operation_id}",
-        "/resolve?key=x",
+        "/resolve?effect=x",
         "/questions/x",
     ):
         answers = {}
@@ -143,9 +143,9 @@ async def test_a_program_may_resolve_or_cancel_without_the_permission_to_look(
     """It names in its form what it acts on, and was let in before anybody was asked for a look."""
     run = await log.enqueue(fulfil, "A-2")
     await finish(log, run)
-    key = (await run.record()).effects[0].key
+    answer = {"effect": await first_id(run), "choice": "not_applied", "requests": "1"}
     for right, path, form in (
-        ("resolve", f"/runs/{run.id}/resolve", {"key": key, "choice": "not_applied", "requests": "1"}),
+        ("resolve", f"/runs/{run.id}/resolve", answer),
         ("cancel", "/cancel", {"task": "page.greet", "state": "pending", "counted_at": "0"}),
     ):
         program = desk(lambda _, action, __, right=right: "bot" if action == right else None)
@@ -206,7 +206,8 @@ async def test_a_page_can_be_used_by_keyboard_by_reader_and_on_a_phone(
     order = "A" * 80  # No browser breaks it by itself.
     run = await log.enqueue(fulfil, order)
     await finish(log, run, await log.enqueue(ship, "A-2", "no such address"))
-    for path in ("", "runs", "doubts", f"runs/{run.id}", f"runs/{run.id}/resolve?key=charge%3A{order}"):
+    resolve = f"runs/{run.id}/resolve?effect={await first_id(run)}"
+    for path in ("", "runs", "doubts", f"runs/{run.id}", resolve):
         page = await visit(site + path, viewport={"width": 375, "height": 700}, bypass_csp=True)
         assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth"), path
         light = await Axe().run(page)

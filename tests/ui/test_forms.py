@@ -8,11 +8,10 @@ from collections.abc import Callable
 from contextlib import closing
 from html import unescape
 from typing import TYPE_CHECKING, Any
-from urllib.parse import urlencode
 
 import pytest
 import shop_app
-from support.page_shop import GatewayError, finish, fulfil, greet
+from support.page_shop import GatewayError, finish, first_id, fulfil, greet
 
 from effectlog import EffectLog, Retry, durable_task
 
@@ -81,23 +80,6 @@ async def test_a_retry_of_one_cause_leaves_the_runs_of_other_causes_failed(
     assert "No runs match" in (await client.get(page.url)).text
 
 
-async def test_an_old_bookmark_by_error_and_message_finds_and_retries_only_its_run(
-    log: EffectLog, desk: Desk
-) -> None:
-    runs = {why: await log.enqueue(break_down, why) for why in ("silent", "in lines", "refused")}
-    await finish(log, *runs.values())
-    client = desk()
-    for why, run in runs.items():
-        about = {"error": "support.page_shop.GatewayError", "message": ERRORS[why]}
-        old = urlencode({"state": "failed", **about})
-        found = links(await client.get(f"/runs?{old}"), "/runs/")
-        assert found == [f"/runs/{run.id}"]
-        page = await client.get(f"/retry?{old}")
-        assert "Retry 1 run?" in page.text
-        await client.post(page.url, data=as_sent(page))
-        assert (await run.record()).state == "pending"
-
-
 @pytest.mark.parametrize("store", ["sqlite"], indirect=True)
 async def test_dead_letters_under_an_errors_old_and_new_name_are_retried_together(
     log: EffectLog, desk: Desk, store: str
@@ -124,8 +106,7 @@ async def test_a_doubt_whose_key_has_a_line_break_can_be_resolved(log: EffectLog
     typed = {"choice": "applied", "value": '"ch_1"', "evidence": "seen"}
     assert (await client.post(page.url, data=as_sent(page, **typed))).status_code == 303
     assert (await run.record()).effects[0].resolved_by == "ann"
-    old = f"/runs/{run.id}/resolve?{urlencode({'key': (await run.record()).effects[0].key})}"
-    assert "decided by <bdi>ann</bdi>" in (await client.get(old)).text
+    assert "decided by <bdi>ann</bdi>" in (await client.get(link)).text
 
 
 DAMAGED: dict[str, dict[str, str]] = {
@@ -160,9 +141,7 @@ async def test_a_damaged_form_is_refused_and_changes_no_run(log: EffectLog, desk
 async def test_a_malformed_link_causes_no_server_error(log: EffectLog, desk: Desk) -> None:
     run = await log.enqueue(greet, "Ann")
     client = desk()
-    lists = [
-        f"/runs?{name}=" for name in ("find", "task", "state", "error", "message", "parent_id", "before")
-    ]
+    lists = [f"/runs?{name}=" for name in ("find", "task", "state", "error", "cause", "parent_id", "before")]
     lists += ["/runs?cause=", "/runs?since=", "/doubts?destination=", "/doubts?after=", "/doubts?effect="]
     lists += ["/retry?cause=", "/cancel?task=", f"/runs/{run.id}/resolve?effect=", f"/runs/{run.id}?all="]
     parts = ["/runs/", f"/runs/{run.id}/questions/", "/schedules/pause/"]
@@ -176,7 +155,7 @@ async def test_the_page_reads_json_as_commands_do(log: EffectLog, desk: Desk) ->
     run = await log.enqueue(shop_app.sell, "A-1")
     await finish(log, run)
     client = desk()
-    page = await client.get(f"/runs/{run.id}/resolve", params={"key": "charge:A-1"})
+    page = await client.get(f"/runs/{run.id}/resolve", params={"effect": await first_id(run)})
     for typed, cause in (('{"a": 1, "a": 2}', "twice"), ("NaN", "not a finite number")):
         done = await client.post(page.url, data=as_sent(page, choice="applied", value=typed))
         assert (done.status_code, cause in done.text) == (422, True)

@@ -10,7 +10,18 @@ from typing import TYPE_CHECKING
 import httpx
 import pytest
 from starlette.routing import Mount
-from support.page_shop import charge, finish, fulfil, fulfil_many, greet, greet_all, pay_out, ship, thank
+from support.page_shop import (
+    charge,
+    finish,
+    first_id,
+    fulfil,
+    fulfil_many,
+    greet,
+    greet_all,
+    pay_out,
+    ship,
+    thank,
+)
 from support.polling import eventually
 
 from effectlog import EffectLog, durable_task, effect
@@ -89,7 +100,8 @@ async def test_the_second_of_two_people_is_told_what_the_first_has_decided(
 ) -> None:
     run = await log.enqueue(fulfil, "B-1")
     await finish(log, run)
-    pages = [await visit(f"{site}runs/{run.id}/resolve?key=charge%3AB-1", who) for who in ("ann", "eve")]
+    resolve = f"{site}runs/{run.id}/resolve?effect={await first_id(run)}"
+    pages = [await visit(resolve, who) for who in ("ann", "eve")]
     for page, choice in zip(pages, ("It happened", "It did not happen"), strict=True):
         await page.get_by_role("radio", name=choice).check()
         await page.get_by_label("its result, as JSON").fill('"ch_1"')
@@ -124,7 +136,7 @@ async def test_a_form_of_one_process_is_taken_by_another(log: EffectLog, store: 
 async def test_an_answer_that_is_no_json_decides_nothing(log: EffectLog, site: str, visit: Visit) -> None:
     run = await log.enqueue(fulfil, "B-2")
     await finish(log, run)
-    page = await visit(f"{site}runs/{run.id}/resolve?key=charge%3AB-2")
+    page = await visit(f"{site}runs/{run.id}/resolve?effect={await first_id(run)}")
     await page.get_by_role("radio", name="It happened").check()
     await page.get_by_label("Evidence").fill("the bank's list")
     for typed, told in (("", "or null if it returned nothing"), ("ch_123", "A text needs quotes")):
@@ -241,7 +253,7 @@ async def test_a_final_failure_is_worded_as_by_show(
 ) -> None:
     run = await log.enqueue(is_declined)
     await finish(log, run)
-    for page in ("", "/resolve?key=declined"):
+    for page in ("", f"/resolve?effect={await first_id(run)}"):
         assert 'class="state failed">failed permanently<' in (await desk().get(f"/runs/{run.id}{page}")).text
 
 

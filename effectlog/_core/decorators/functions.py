@@ -151,7 +151,7 @@ def _on_its_class(inner: Any) -> Callable[..., Any]:
 
 # --- Module names of scripts --------------------------------------------------------------------------------
 # Runs and run keys are scoped by task name, so a function with two names could run twice for one key.
-# The names that builds of 0.1 used are kept as aliases, so that their runs are still found.
+# Stored runs may have a script's other names, which are therefore aliases.
 
 _MAIN = ("__main__", "__mp_main__")
 """A script's module name in its own process, and in the processes that ``multiprocessing`` spawns."""
@@ -174,7 +174,7 @@ def _module_names(module: str) -> tuple[str, ...]:
     else:
         names = _by_file(file, sys.argv[0] if sys.argv else "")
         names = names if len(names) > 1 else (*names, *_from_outside(file, names[0]))
-    # Builds of 0.1 used the name ``__main__`` in a spawned child.
+    # A stored run of a spawned child may have the name ``__main__``.
     return (*names, "__main__") if module == "__mp_main__" else names
 
 

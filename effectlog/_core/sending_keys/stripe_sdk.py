@@ -155,7 +155,7 @@ def _sending(
 
 
 def _derive(here: Request, method: str, sent: Sent, identity: int) -> str:
-    """Return the key for a request. Never change its form: a resend must match what earlier builds sent."""
+    """Return the key for a request. Never change its form: a resend must match the first request."""
     if here.follows_unkeyed or (here.follows_one_count and sent.account):
         earlier = (
             "a random key of Stripe's SDK" if here.follows_unkeyed else "another key under effectlog 0.2"

@@ -27,7 +27,7 @@ _PHRASES = {
     " (send horizon passed)": "",
     "__main__.": "",
 }
-"""What earlier builds have stored in errors."""
+"""Phrases that stored errors may have, each with the words that are shown for it."""
 MANY_DOUBTS = 5
 """The number of doubts from which ``doctor`` and the web page name the commands for many."""
 RELEASE_MANY = (

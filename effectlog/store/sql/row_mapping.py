@@ -102,7 +102,7 @@ def end_from(row: Sequence[Any]) -> RunEnd | None:
 def _failure_label(attempt: int, error: ErrorInfo) -> bytes:
     """Return the line that precedes a run's stored error fields, and says which failure they belong to.
 
-    Version 0.1 leaves the column as it is when it retries the run, and when it fails the run again.
+    A stored run may have failed again since, and still have the fields of that earlier failure.
     """
     return f"{attempt} {error.type}\n".encode()
 

@@ -81,9 +81,9 @@ def _parts(dialect: str, wanted: str) -> Mapping[str, str]:
 
 _FILE = re.compile(r"^(\d{4})_[a-z]+(_[a-z]+)*\.sql$")
 _NUMBER_OFFSET = 100
-"""The offset added to a migration file's number, so that the earliest builds refuse the store."""
+"""What a store adds to a migration file's number. The numbers below it belong to the early migrations."""
 _OPEN_TO_ALL = 111
-"""The highest migration number that version 0.1 knows. Later ones are stored as negative until used."""
+"""Migrations above this number are stored as negative until used, so that a rollback can open the store."""
 
 
 class Migration(NamedTuple):
@@ -100,7 +100,7 @@ def migrations(dialect: str) -> tuple[Migration, ...]:
 
 @cache
 def early_migrations(dialect: str) -> tuple[Migration, ...]:
-    """Return the earliest builds' follow-up migrations, whose changes the current 0001 already includes."""
+    """Return the migrations that bring a store of schemas 1 to 3 up to what 0001 creates."""
     return _read(dialect, "migrations/early", 0)
 
 

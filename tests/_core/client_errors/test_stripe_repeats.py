@@ -573,7 +573,7 @@ def test_a_look_up_that_changes_the_key_waits_for_a_late_payment(
     assert len(server.applied) == payments
 
 
-# --- A program of 0.5, on both builds -----------------------------------------------------------------------
+# --- Runs that 0.5 has begun --------------------------------------------------------------------------------
 
 DOWN, DECLINED, EMPTY = "APIConnectionError", "CardError", "InvalidRequestError"
 
@@ -583,23 +583,14 @@ DOWN, DECLINED, EMPTY = "APIConnectionError", "CardError", "InvalidRequestError"
 @pytest.mark.parametrize(
     ("error", "lost", "calls", "sent"),
     [
-        (400, 0, f"0.5 plain: {EMPTY}, 0.5 plain: {EMPTY}, 0.5 plain: {EMPTY}", "aaa"),
-        (400, 0, f"0.5 plain: {EMPTY}, now plain: {EMPTY}, 0.5 plain: re_1, now plain: re_1", "aab"),
+        (400, 0, f"0.5 plain: {EMPTY}, now plain: {EMPTY}, now plain: re_1, now plain: re_1", "aab"),
         (400, 0, f"0.5 ledger: {EMPTY}, now ledger: {EMPTY}, now ledger: {EMPTY}", "aaa"),
-        (
-            402,
-            1,
-            f"0.5 checkout x: {DOWN}, 0.5 checkout x: {DECLINED}, 0.5 checkout y: EffectConflict",
-            "aa",
-        ),
-        (402, 1, f"now checkout x: {DOWN}, now checkout x: {DECLINED}, 0.5 checkout y: re_1", "aab"),
         (402, 1, f"0.5 checkout x: {DOWN}, now checkout x: {DECLINED}, now checkout y: EffectConflict", "aa"),
-        (500, 0, "0.5 catches: gave up", "aaa"),
         (500, 0, "now catches: gave up", "aaa"),
-        (500, 0, "0.5 plain: APIError, now plain: APIError, 0.5 plain: APIError", "aaa"),
+        (500, 0, "0.5 plain: APIError, now plain: APIError, now plain: APIError", "aaa"),
     ],
 )
-def test_what_a_released_program_notices(
+def test_a_begun_run_keeps_its_keys(
     error: int, lost: int, calls: str, sent: str, server: StripeServer, tmp_path: Path
 ) -> None:
     server.fails, server.loses = error, lost

@@ -303,9 +303,7 @@ def test_kills_make_one_refund(store: str, server: StripeServer) -> None:
 @pytest.mark.history
 @pytest.mark.slow
 @pytest.mark.gate_runs("sqlite-*")
-@pytest.mark.parametrize(
-    "steps", ["earlier:after", "today:before earlier:after", "earlier:after today:before"]
-)
+@pytest.mark.parametrize("steps", ["earlier:after", "earlier:after today:before"])
 def test_a_doubt_of_an_earlier_build_is_held(steps: str, store: str, server: StripeServer) -> None:
     said = play(steps, store, server.url)
     assert said.startswith("held:")

@@ -3,30 +3,23 @@
 from __future__ import annotations
 
 import re
-import sys
 from importlib import import_module
 from pathlib import Path
 from typing import Any
 
 import click
 
+from effectlog.cli.main import command_line
+
 KINDS = {"duration": "number", "float range": "number", "integer range": "integer"}
-
-
-def command_line() -> click.Group:
-    """The group behind ``effectlog``, wherever it is written."""
-    import_module("effectlog.cli")
-    modules = [vars(module) for name, module in sys.modules.items() if name.startswith("effectlog.cli")]
-    return next(value for names in modules for value in names.values() if isinstance(value, click.Group))
 
 
 def commands() -> dict[str, Any]:
     """Command: how it is called. Whatever an option leaves to the caller is one word of its list."""
-    group = command_line()
-    context = click.Context(group)
+    context = click.Context(command_line)
     found = {}
-    for name in group.list_commands(context):
-        command = group.get_command(context, name)
+    for name in command_line.list_commands(context):
+        command = command_line.get_command(context, name)
         assert command is not None
         arguments = [p for p in command.params if isinstance(p, click.Argument)]
         options = [p for p in command.params if isinstance(p, click.Option)]
@@ -45,8 +38,6 @@ def freedoms(option: click.Option) -> list[str]:
     kind = "flag" if option.is_flag else KINDS.get(option.type.name, option.type.name)
     words = [str(choice) for choice in getattr(option.type, "choices", [kind])]
     words += ["optional"] * (not option.required) + ["repeatable"] * option.multiple
-    if isinstance(option.default, str | int | float) and not option.is_flag:
-        words.append(f"default {option.default}")
     return words + ([option.envvar] if isinstance(option.envvar, str) else [])
 
 

@@ -1,4 +1,4 @@
-"""Finds what a face has lost since an earlier build, or takes in fewer ways."""
+"""Finds what this build has lost since a release, or takes in fewer ways."""
 
 from __future__ import annotations
 
@@ -49,13 +49,8 @@ def refused_calls(before: str, now: str) -> Iterator[str]:
         yield f"*{old.vararg.arg} is gone"
     if old.kwarg and not new.kwarg:
         yield f"**{old.kwarg.arg} is gone"
-    defaults = defaults_of(old)
-    for name, default in defaults_of(new).items():
-        earlier = defaults.get(nameless.get(name, name), "")
-        if default is None and earlier is not None:
-            yield f"{name} has to be given"
-        elif earlier and earlier != default:
-            yield f"{name} was {earlier} by default, and is {default}"
+    needed = required(old)
+    yield from (f"{name} has to be given" for name in required(new) if nameless.get(name, name) not in needed)
 
 
 def arguments(signature: str) -> ast.arguments:
@@ -64,10 +59,9 @@ def arguments(signature: str) -> ast.arguments:
     return tree.args
 
 
-def defaults_of(parameters: ast.arguments) -> dict[str, str | None]:
-    """Name: its default as text, or None where it has none."""
+def required(parameters: ast.arguments) -> list[str]:
     places = parameters.posonlyargs + parameters.args
     without = [None] * (len(places) - len(parameters.defaults))
     defaults = [*without, *parameters.defaults, *parameters.kw_defaults]
     names = [parameter.arg for parameter in places + parameters.kwonlyargs]
-    return {name: default and ast.unparse(default) for name, default in zip(names, defaults, strict=True)}
+    return [name for name, default in zip(names, defaults, strict=True) if default is None]

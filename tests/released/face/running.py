@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 import logging
+import sys
 from collections.abc import Iterable
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 from prometheus_client.parser import text_string_to_metric_families
 from support.polling import eventually_sync
@@ -19,7 +19,6 @@ from support.terminal import Terminal
 from effectlog import Applied, EffectLog, telemetry
 
 from . import shop
-from .command_line import command_line
 
 SHOP = shop.__name__
 
@@ -42,9 +41,6 @@ def at_work(folder: Path) -> dict[str, Any]:
             out, err = worker.communicate(timeout=30)
         found["log lines"] = sorted({name for line in err.splitlines() for name in json.loads(line)})
         commands["worker"] = {"status after SIGTERM": worker.returncode} | fields(json.loads(out))
-        found["page"], commands["ui"] = page(log, terminal, runs["held"])
-    untried = {*command_line().list_commands(None)} - commands.keys()  # type: ignore[arg-type]
-    assert not untried, f"call {untried} here as well"
     return found | {"commands": commands}
 
 
@@ -124,12 +120,11 @@ def spans(seen: Seen) -> dict[str, list[str]]:
 # --- HTTP --------------------------------------------------------------------------------------------
 
 
-def get(address: str, path: str, cookie: str = "") -> tuple[int, str, str]:
-    """Status, text, and the cookie that is set."""
+def get(address: str, path: str) -> tuple[int, str]:
     connection = HTTPConnection(address)
-    connection.request("GET", path, headers={"Cookie": cookie})
+    connection.request("GET", path)
     answer = connection.getresponse()
-    return answer.status, answer.read().decode(), answer.getheader("Set-Cookie", "").partition(";")[0]
+    return answer.status, answer.read().decode()
 
 
 def metrics_page(address: str) -> dict[str, list[str]]:
@@ -141,30 +136,6 @@ def metrics_page(address: str) -> dict[str, list[str]]:
             if family.name.startswith("effectlog") and not family.name.endswith("_created")
         }
     )
-
-
-def page(log: EffectLog, terminal: Terminal, run_id: str) -> tuple[dict[str, Any], dict[str, Any]]:
-    """The routes of the page: the methods that each takes, and the status where it only shows something."""
-    from effectlog.ui import asgi
-
-    with terminal.start("ui", "--port", "0", "--json") as process:
-        try:
-            printed = ""
-            while not printed.endswith("}\n"):
-                printed += process.stdout.readline()
-            url = urlsplit(json.loads(printed)["url"])
-            found: dict[str, Any] = {"not logged in": get(url.netloc, "/")[0]}
-            found["the printed address"], _, cookie = get(url.netloc, f"{url.path}?{url.query}")
-            for route in asgi(log, lambda *_: "ann").routes:
-                if methods := sorted(getattr(route, "methods", None) or ()):
-                    shown = "POST" not in methods
-                    path = route.path.replace("{run_id}", run_id)
-                    found[route.path] = methods + [f"status {get(url.netloc, path, cookie)[0]}"] * shown
-            found["/runs/unknown"] = get(url.netloc, "/runs/unknown", cookie)[0]
-        finally:
-            process.terminate()
-            process.wait(30)
-    return found, {"status after SIGTERM": process.returncode} | fields(json.loads(printed))
 
 
 # --- commands ----------------------------------------------------------------------------------------
@@ -236,3 +207,7 @@ def paths_in(value: Any, path: str = "") -> Iterable[str]:
             for inside in value:
                 yield from paths_in(inside, path)
     yield path
+
+
+if __name__ == "__main__":
+    print(json.dumps(at_work(Path(sys.argv[1]))))

@@ -1,4 +1,4 @@
-"""Danger: a new migration keeps every earlier build out of the store, so that a worker that restarts during a
+"""Danger: a new migration keeps the last release out of the store, so that a worker that restarts during a
 deploy stays away, and a deploy can't be taken back; or one gets in that can't read what is there."""
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import pytest
 from released.migrations.note_migrations import hashes, noted
 from support.bare_store import store
 from support.postgres_commands import psql
-from support.released_builds import SECOND, environment_of
+from support.released_builds import LATEST, environment_of
 
 from effectlog import EffectLog, StoreRefused, durable_task
 from effectlog.store.probe import prove
@@ -52,11 +52,11 @@ PLANTED = {
 async def order() -> None: ...
 
 
-def on_the_earlier_build(store: str, folder: Path) -> subprocess.CompletedProcess[str]:
-    """Open the store with the real build of schema 111, and execute a run there."""
+def on_the_last_release(store: str, folder: Path) -> subprocess.CompletedProcess[str]:
+    """Open the store with the last release, and execute a run there."""
     return subprocess.run(
         [sys.executable, "-c", PROGRAM, store],
-        env=environment_of(SECOND),
+        env=environment_of(LATEST),
         cwd=folder,
         capture_output=True,
         text=True,
@@ -98,11 +98,11 @@ def use(patch: pytest.MonkeyPatch, name: str) -> None:
     patch.setattr(transaction, "execute", using)
 
 
-async def test_a_store_that_an_earlier_build_has_used_again_is_opened_without_a_write(tmp_path: Path) -> None:
+async def test_a_store_that_the_last_release_has_used_again_is_opened_without_a_write(tmp_path: Path) -> None:
     path = tmp_path / "runs.db"
     async with EffectLog(path):
         pass
-    assert on_the_earlier_build(str(path), tmp_path).stdout == "8\n"
+    assert on_the_last_release(str(path), tmp_path).stdout == "8\n"
     with closing(sqlite3.connect(path)) as other:
         commits = "PRAGMA data_version"
         before = other.execute(commits).fetchone()
@@ -114,14 +114,14 @@ async def test_a_store_that_an_earlier_build_has_used_again_is_opened_without_a_
 
 
 @pytest.mark.slow
-async def test_an_earlier_build_works_on_a_store_with_a_later_migration_until_that_is_used(
+async def test_the_last_release_works_on_a_store_with_a_later_migration_until_that_is_used(
     store: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as newer:
         plant(newer, NAME)
         async with EffectLog(store):
             assert await number_of(NAME, store) == -190
-        done = on_the_earlier_build(store, tmp_path)
+        done = on_the_last_release(store, tmp_path)
         assert done.stdout == "8\n", done.stderr
         async with EffectLog(store) as log:
             assert len(await log.list_runs()) == 1
@@ -131,8 +131,8 @@ async def test_an_earlier_build_works_on_a_store_with_a_later_migration_until_th
         assert await number_of(NAME, store) == 190
         async with EffectLog(store) as log:
             assert len(await log.list_runs()) == 3
-    refused = on_the_earlier_build(store, tmp_path)
-    assert "written by a newer effectlog (schema 190, this one knows 111); upgrade" in refused.stderr
+    refused = on_the_last_release(store, tmp_path)
+    assert "only a newer effectlog can read" in refused.stderr
     with pytest.raises(
         StoreRefused, match=r"only a newer effectlog can read \(0090_add_labels.sql\); upgrade"
     ):

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-from support.released_builds import EIGHTH, environment_of
+from support.released_builds import EIGHTH, FIRST, environment_of
 
 SHOP = Path(__file__).with_name("begun_runs.py")
 CASES = {
@@ -22,7 +23,6 @@ CASES = {
     "an approval": {"0.6 approved answer=approve": "held", "today approved": "card done"},
     "a child": {"0.6 child ship=kill": "card ship", "today child": "ship done"},
     "a child in doubt": {"0.6 child card=kill": "card", "today child": "card ship done"},
-    "a child, after a rollback": {"today child ship=kill": "card ship", "0.6 child": "ship [not-asked] done"},
     "a rejected child": {
         "0.6 other_child ship=kill": "ship",
         "0.6 other_child answer=reject": "held",
@@ -66,3 +66,43 @@ def test_the_run_goes_on_with_the_same_operation_ids(not_yet_made: str, case: st
         assert sorted(line[0] for line in lines) == sorted(expected.split()), f"{call}: {done.stderr}"
         requests |= {tuple(line) for line in lines if line[1:]}
     assert len(requests) == len(dict(requests)), "one id for each effect"
+
+
+# Danger: a run that 647e976 had begun can't go on, because today's build minds what that one did not.
+
+PROGRAM = """
+import os, signal, sys
+from effectlog import EffectLog, durable_task, effect
+
+@effect(key="pay")
+def pay() -> int:
+    return "ch_1"  # It never was what it is declared to be.
+
+@effect(key="mail")
+def mail() -> None:
+    if "dies" in sys.argv:
+        os.kill(os.getpid(), signal.SIGKILL)
+
+@durable_task
+def buy() -> str:
+    charge = pay()
+    mail()
+    return charge
+
+with EffectLog(sys.argv[1]) as log:
+    print(log.sync.run(buy.with_options(idempotency_key="once")))
+"""
+
+
+@pytest.mark.slow
+def test_a_result_that_was_never_as_declared_is_returned(not_yet_made: str, tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(PROGRAM)
+
+    def run(environment: dict[str, str], *arguments: str) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "shop.py", not_yet_made, *arguments]
+        return subprocess.run(
+            command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE, text=True, timeout=30, check=False
+        )
+
+    assert run(environment_of(FIRST), "dies").returncode == -signal.SIGKILL
+    assert run(dict(os.environ)).stdout == "ch_1\n"

@@ -1,4 +1,4 @@
-"""Two builds take turns at one run that sends mail."""
+"""A run goes on whose mails were recorded without the fingerprints of their bodies."""
 
 from pathlib import Path
 
@@ -8,5 +8,5 @@ from support.released_builds import THIRD, laid_out
 
 
 @pytest.mark.framework
-def test_an_earlier_build_replays_todays_mail_and_the_reverse(tmp_path: Path) -> None:
+def test_a_mail_that_0_1_has_sent_is_not_sent_again(tmp_path: Path) -> None:
     check(tmp_path, "earlier_build", EARLIER=str(laid_out(THIRD, "effectlog")))

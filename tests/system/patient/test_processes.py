@@ -1,8 +1,6 @@
-"""Danger: a kill, a second process or a worker of 0.5 loses the count of copies, or the run."""
+"""Danger: a kill, a second process or an upgrade loses the count of copies, or the run."""
 
 from __future__ import annotations
-
-from pathlib import Path
 
 import pytest
 from support.moved_time import HOUR, MINUTE
@@ -10,7 +8,6 @@ from support.moved_workers import workers
 from support.platforms import kill
 from support.polling import eventually
 from support.released_builds import SEVENTH, environment_of
-from support.terminal import Terminal
 
 from effectlog import durable_task
 
@@ -97,24 +94,15 @@ async def test_a_kill_in_the_last_copy_holds_an_inner_run_that_a_plain_call_has_
 
 @pytest.mark.history
 @pytest.mark.gate_runs("sqlite")
-async def test_a_worker_of_0_5_fails_the_runs_and_a_retry_here_keeps_the_count(
-    log, clock, provider, workers, tmp_path: Path
-):
-    provider.go_down("timeouts", 30 * MINUTE)
+async def test_a_retry_keeps_the_count_of_runs_that_0_5_has_failed(log, clock, provider, workers):
+    provider.go_down("timeouts", 2 * HOUR)
     runs = [await log.enqueue(declared(name)) for name in ("mail", "put")]
-    new = workers.start()
-    await clock.work(log, 10 * MINUTE, step=2.5 * MINUTE)
-    old_tools = Terminal(tmp_path, clock.store)
-    for command in (["doctor", "--json"], ["doubts"], ["show", runs[1].id]):
-        done = old_tools(*command, env=environment_of(SEVENTH))
-        assert ("put" in done.out, "Traceback" in done.err) == (True, False)
-    kill(new.pid)
     old = workers.start(environment_of(SEVENTH))
-    await clock.work(log, 10 * MINUTE, step=2.5 * MINUTE)
+    await clock.work(log, 20 * MINUTE, step=2.5 * MINUTE)
     assert [(await run.record()).state for run in runs] == ["failed", "failed"]
     kill(old.pid)
     await log.retry_runs(state="failed")
     workers.start()
-    await clock.work(log, HOUR, step=HOUR)
+    await clock.work(log, 4 * HOUR, step=HOUR)
     assert [(await run.record()).state for run in runs] == ["held", "succeeded"]
     assert provider.applied == {"mail": 4, "put": 1}

@@ -27,8 +27,8 @@ Later attempts get the error in place of a request, so they take the same branch
 If an attempt ends with an error, ``fail_over_rule.py`` decides which of its refusals are still replayed. A
 child run's error is recorded ahead of the task's next step too, by ``attempt/writes.py``, and always stays.
 
-Release 0.2 ignores these records, so its workers send such an effect again. If one of them, or a person, may
-have had the effect applied, its refusals are *overruled*: a replay would make the fallback pay as well.
+A journal may show a request after these records. If that request, or a person, may have had the effect
+applied, its refusals are *overruled*: a replay would make the fallback pay as well.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ def latest_refusal(run: StoredRun, effect: EffectRow) -> bytes | None:
 
 
 def _still_replayed(run: StoredRun) -> Iterator[tuple[EffectRow, list[MarkRow], bool]]:
-    """Yield each effect that has refusals, their marks, and whether a worker of 0.2 has sent it since."""
+    """Yield each effect that has refusals, their marks, and whether it has been sent since."""
     found: dict[str, list[MarkRow]] = defaultdict(list)
     last_attempt = {}
     for key, mark in _marks(run):

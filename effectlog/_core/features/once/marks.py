@@ -13,7 +13,7 @@ _TASK_AND_KEY = re.compile(r"((?:\\.|[^\\ ])*) (.*)", re.DOTALL)
 
 
 def spellings(key: str) -> list[str]:
-    """Return the run key's value. For a ``(str, Enum)``, add the name that 0.6 wrote into its facts."""
+    """Return the run key's value. For a ``(str, Enum)``, add its name, which stored facts may have."""
     return list(dict.fromkeys([str.__str__(key), f"{key}"]))
 
 

@@ -164,7 +164,9 @@ def _check(queue: Queue) -> None:
     _request(_request(queue)[0])
     if queue.paused:
         row = queue.tidied().loaded().limits[BANK]
-        _promise(row.clock == queue.boot and row.paused_until > queue.now + 3500, "earlier builds would send")
+        _promise(
+            row.clock == queue.boot and row.paused_until > queue.now + 3500, "the listed pause would end"
+        )
         return
     free = queue.at(max(queue.now, queue.asked_until, queue.probe_at))
     # Upkeep has to reassign slots only if no one has ended the outage.

@@ -29,7 +29,7 @@ PLANTED = [
     (rules.slow_down, "drop assignment 1", in_the_queue, "a requested pause is shortened"),
     (rules.note_outage, "drop operand 2", in_the_queue, "a request waits for nothing"),
     (rules.is_down, "drop operand 2", in_the_queue, "a sender is told wrongly whether it probes"),
-    (rules._current, "skip if 4", in_the_queue, "earlier builds would send"),
+    (rules._current, "skip if 4", in_the_queue, "the listed pause would end"),
     (rules.dealt_at, "drop not", in_the_queue, "a run stays parked after the pause"),
     (rules.keep_slot, "skip if 2", in_the_queue, "a run stays parked after the pause"),
     (rules.keep_slot, "skip if 1", in_a_call, "a run parks for a pause that has ended"),

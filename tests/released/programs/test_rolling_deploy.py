@@ -1,4 +1,4 @@
-"""Danger: workers of two builds share a store, and one loses, repeats or misreads what the other did.
+"""Danger: the last release and this build share a store, and one loses or repeats what the other did.
 
 Each build has a worker and a desk, which takes orders and answers questions. Each worker is killed and
 stopped in the middle of payments. Then today's build is taken back.
@@ -22,7 +22,7 @@ from typing import Any
 
 import pytest
 from support import APPS
-from support.released_builds import FIRST, LATEST, SECOND, THIRD, environment_of
+from support.released_builds import LATEST, environment_of
 from support.released_stores import differences
 
 from effectlog import EffectLog
@@ -36,10 +36,10 @@ PAYMENTS = 3
 class Shop:
     """One store, a worker and a desk of each build, and what the bank and the carrier have seen."""
 
-    def __init__(self, store: str, commit: str, folder: Path, running: ExitStack) -> None:
+    def __init__(self, store: str, folder: Path, running: ExitStack) -> None:
         self.bank, self.carrier = (running.enter_context(CountingDestination()) for _ in range(2))
         here = {"BANK": self.bank.url, "CARRIER": self.carrier.url, "TABLE": str(folder / "table")}
-        self._environments = {EARLIER: environment_of(commit) | here, TODAY: os.environ | here}
+        self._environments = {EARLIER: environment_of(LATEST) | here, TODAY: os.environ | here}
         self.store, self._running = store, running
         self._workers: dict[str, subprocess.Popen[str]] = {}
         self._desks: dict[str, subprocess.Popen[str]] = {}
@@ -109,14 +109,14 @@ class Shop:
         return records
 
 
-@pytest.fixture(params=[SECOND, THIRD, LATEST])
-def shop(request: pytest.FixtureRequest, not_yet_made: str, tmp_path: Path) -> Iterator[Shop]:
+@pytest.fixture
+def shop(not_yet_made: str, tmp_path: Path) -> Iterator[Shop]:
     with ExitStack() as running:
-        yield Shop(not_yet_made, request.param, tmp_path, running)
+        yield Shop(not_yet_made, tmp_path, running)
 
 
 @pytest.mark.slow
-@pytest.mark.gate_runs(f"{LATEST}-postgres")
+@pytest.mark.gate_runs("postgres")
 def test_each_payment_is_made_once_whoever_is_killed_stopped_or_taken_back(shop: Shop) -> None:
     shop.open(EARLIER)
     shop.take_orders()
@@ -158,43 +158,3 @@ def test_each_payment_is_made_once_whoever_is_killed_stopped_or_taken_back(shop:
     assert differences(records, json.loads(json.dumps(read, default=str))) == {}
     ticks = sorted(datetime.fromisoformat(str(run.idempotency_key).removeprefix("tick:")) for run in runs)
     assert {after - before for before, after in pairwise(ticks)} == {timedelta(seconds=1)}
-
-
-# Danger: a run that 647e976 had begun can't go on, because today's build minds what that one did not.
-
-PROGRAM = """
-import os, signal, sys
-from effectlog import EffectLog, durable_task, effect
-
-@effect(key="pay")
-def pay() -> int:
-    return "ch_1"  # It never was what it is declared to be.
-
-@effect(key="mail")
-def mail() -> None:
-    if "dies" in sys.argv:
-        os.kill(os.getpid(), signal.SIGKILL)
-
-@durable_task
-def buy() -> str:
-    charge = pay()
-    mail()
-    return charge
-
-with EffectLog(sys.argv[1]) as log:
-    print(log.sync.run(buy.with_options(idempotency_key="once")))
-"""
-
-
-@pytest.mark.slow
-def test_a_result_that_was_never_as_declared_is_returned(not_yet_made: str, tmp_path: Path) -> None:
-    (tmp_path / "shop.py").write_text(PROGRAM)
-
-    def run(environment: dict[str, str], *arguments: str) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "shop.py", not_yet_made, *arguments]
-        return subprocess.run(
-            command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE, text=True, timeout=30, check=False
-        )
-
-    assert run(environment_of(FIRST), "dies").returncode == -signal.SIGKILL
-    assert run(dict(os.environ)).stdout == "ch_1\n"

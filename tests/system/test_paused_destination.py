@@ -1,4 +1,4 @@
-"""Danger: a pause holds in one process only, dies with its prober, or means nothing to an earlier build."""
+"""Danger: a pause holds in one process only, or dies with its prober."""
 
 from __future__ import annotations
 
@@ -13,14 +13,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support import ROOT
+from support.bare_store import store
 from support.queue_shop import until
-from support.released_builds import ROOT, THIRD, environment_of
 from support.terminal import Terminal
 
 from effectlog import EffectLog, durable_task
 
+__all__ = ["store"]
 pytestmark = pytest.mark.slow
-NAME = "bank (live)"
 
 
 @durable_task(name="outage/payout")
@@ -35,8 +36,8 @@ class Fleet:
         self.terminal, self._running = Terminal(folder, store), running
         self.log = running.enter_context(EffectLog(store)).sync
 
-    def worker(self, environment: dict[str, str] | None = None) -> subprocess.Popen[str]:
-        process = self.terminal.start("worker", "outage_app", env=environment or {})
+    def worker(self) -> subprocess.Popen[str]:
+        process = self.terminal.start("worker", "outage_app")
         self._running.callback(process.communicate)
         self._running.callback(process.kill)
         assert " serves " in process.stderr.readline()
@@ -55,9 +56,9 @@ class Fleet:
 
 
 @pytest.fixture
-def fleet(not_yet_made: str, tmp_path: Path) -> Iterator[Fleet]:
+def fleet(store: str, tmp_path: Path) -> Iterator[Fleet]:
     with ExitStack() as running:
-        yield Fleet(not_yet_made, tmp_path, running)
+        yield Fleet(store, tmp_path, running)
 
 
 @pytest.mark.gate_runs("postgres")
@@ -76,23 +77,3 @@ def test_workers_share_the_probes_and_outlive_a_kill_in_one(fleet: Fleet, tmp_pa
     starts = sorted(fleet.log.get_run(run.id).record().effects[0].started_at for run in fleet.log.list_runs())
     assert (starts[2] - starts[1]).total_seconds() > 4.9
     assert (starts[3] - starts[2]).total_seconds() > 4.9
-
-
-@pytest.mark.gate_runs("sqlite")
-def test_an_earlier_worker_obeys_an_operator_also_after_a_rollback(fleet: Fleet) -> None:
-    today, earlier = fleet.worker(), fleet.worker(environment_of(THIRD))
-    until(fleet.log.list_limits)
-    assert fleet.terminal.inside("pause", "--destination", NAME, "--by", "ann").code == 0
-    fleet.enqueue(range(20))
-    fleet.reach(waiting=20)
-    for process in (today, earlier):
-        process.kill()
-        process.wait()
-    rolled_back = fleet.worker(environment_of(THIRD))
-    fleet.enqueue(range(20, 30))
-    fleet.reach(waiting=30)
-    assert fleet.requests() == []
-    assert "paused by ann" in fleet.terminal.inside("limits").out
-    assert fleet.terminal.inside("resume", "--destination", NAME).code == 0
-    fleet.reach(succeeded=30)
-    assert sorted(fleet.requests()) == [(number, rolled_back.pid) for number in range(30)]

@@ -12,8 +12,6 @@ from typing import Any, ParamSpec, TypeVar
 
 ALL = ()
 FOR_PROGRAMS: dict[str, tuple[str, ...]] = {
-    # The record of names has each under the first path that offers it, and this path was the first.
-    "effectlog.runs.create.within": ("BlockingWithin", "Within"),
     "effectlog": ALL,
     "effectlog.agents": ALL,
     "effectlog.agents.langchain": ALL,
@@ -42,32 +40,6 @@ FOR_PROGRAMS: dict[str, tuple[str, ...]] = {
     "effectlog.sync": ("SyncRun", "SyncWithin", "SyncWorker"),
 }
 """The modules that users' pages name, with the names in them that are for users."""
-FOR_STORES: dict[str, tuple[str, ...]] = {
-    "effectlog.clock": ("Clock", "SystemClock"),
-    "effectlog.errors": ("StoreTrouble",),
-    "effectlog.store.commands": ALL,
-    "effectlog.store.protocol": ALL,
-    "effectlog.store.rows": ALL,
-    "effectlog.store.rules.claims": (
-        "BusyKey",
-        "CountRunning",
-        "FindDue",
-        "FindDueKeyed",
-        "Question",
-        "Row",
-        "candidates",
-    ),
-    "effectlog.store.rules.execute": ("execute", "needs"),
-    "effectlog.store.rules.key_turns": ("FindFree", "FindOfKeys", "WalkKeys", "candidates"),
-    "effectlog.store.rules.rate_limits": ("dealt_at", "put_last_places"),
-    "effectlog.store.rules.runs": ("claim",),
-    "effectlog.store.sqlite.liveness": ("NoLiveness",),
-    "effectlog.store.working_set": ("KeyRow", "WorkingSet", "mark_id"),
-}
-"""What docs/contributing/store.md names for stores of one's own, and what its example imports.
-
-How it works is tried with the example of a released build.
-"""
 
 
 def offered(modules: Mapping[str, tuple[str, ...]]) -> dict[str, dict[str, Any]]:
@@ -96,6 +68,6 @@ def written(module: ModuleType) -> set[str]:
     return {n for n in found if not n.startswith("_") and not isinstance(getattr(module, n, None), private)}
 
 
-def import_paths() -> dict[str, list[str]]:
-    """The modules that this build offers, with their names. Where a name is defined is no promise."""
-    return {path: sorted(names) for path, names in offered(FOR_PROGRAMS | FOR_STORES).items()}
+def fixtures() -> list[str]:
+    plugin = vars(import_module("effectlog.testing.plugin"))
+    return sorted(name for name, value in plugin.items() if "Fixture" in type(value).__name__)

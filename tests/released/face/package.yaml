@@ -1,5 +1,0 @@
-commands: [effectlog]
-extras: [django, langchain, metrics, postgres, pydantic-ai, ui, web]
-fixtures: [counting_destination, crash_matrix, django_effect_log, effect_log, effectlog_store, movable_clock]
-pythons: ['3.11', '3.12', '3.13', '3.14']
-variables: [EFFECTLOG_CODEC, EFFECTLOG_FINGERPRINT_SECRET, EFFECTLOG_LOG_FORMAT, EFFECTLOG_LOG_LEVEL, EFFECTLOG_STORE]
