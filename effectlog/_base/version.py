@@ -1,3 +1,3 @@
 """The version of this build. The package's metadata, the command line and telemetry all read it here."""
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
