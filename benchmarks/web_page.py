@@ -31,7 +31,6 @@ async def pages(url: str) -> dict[str, float]:
     async with EffectLog(url) as log:
         transport = httpx.ASGITransport(asgi(log, lambda *_: "ann"))
         (held,) = await log.list_runs(state="held", limit=1)
-        (oldest,) = await log.list_doubts(limit=1)
         paths = {
             "needs you": "/",
             "runs": "/runs",
@@ -41,11 +40,13 @@ async def pages(url: str) -> dict[str, float]:
             "find an order": f"/runs?find={held.id}",
             "doubts": "/doubts",
             "one run": f"/runs/{held.id}",
-            "decide": f"/runs/{oldest.run_id}/resolve?effect={oldest.effect.operation_id}",
             "workers": "/workers",
             "schedules": "/schedules",
         }
         async with httpx.AsyncClient(transport=transport, base_url="http://page") as client:
+            paths["decide"] = re.findall(r"/runs/[^/\"]+/resolve[^\"]+", (await client.get("/doubts")).text)[
+                0
+            ]
             cause = re.findall(r"cause=[^&\"]+", (await client.get("/")).text)[0]
             paths["retry the dead letters of one cause"] = f"/retry?{cause}"
             took: dict[str, list[float]] = {name: [] for name in paths}
