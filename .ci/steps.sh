@@ -93,12 +93,12 @@ from_conda() {
     [ -d "$work/$1" ] || micromamba create --yes --quiet --no-pyc --prefix "$work/$1" --channel conda-forge "$2"
 }
 
-# environment NAME PYTHON [OPTION OF UV]: conda-forge's Pythons are optimised, and pyenv's take half as long again.
+# environment NAME [OPTION OF UV]: conda-forge's Pythons are optimised, and pyenv's take half as long again.
 environment() {
     [ ! -d "$work/$1" ] || return 0
-    from_conda "python-$2" "python=$2"
-    uv venv --quiet --seed --python "$work/python-$2/bin/python" "$work/$1" # Tests of old builds call pip.
-    uv pip install --quiet --python "$work/$1" "${@:3}" -e ".[dev]"
+    from_conda python python=3.15
+    uv venv --quiet --seed --python "$work/python/bin/python" "$work/$1" # Tests of old builds call pip.
+    uv pip install --quiet --python "$work/$1" "${@:2}" -e ".[dev]"
 }
 
 # lint_python ENVIRONMENT_FOLDER

@@ -96,7 +96,7 @@ def running(function: Callable[..., None], *arguments: Any) -> Iterator[psutil.P
 
 def database(url: str) -> dict[str, Any]:
     if "://" not in url:
-        options = {"transaction_mode": "IMMEDIATE"} if django.VERSION >= (5, 1) else {}
+        options = {"transaction_mode": "IMMEDIATE"}
         return {"ENGINE": "django.db.backends.sqlite3", "NAME": url, "OPTIONS": options}
     from psycopg.conninfo import conninfo_to_dict  # noqa: PLC0415 - it would add to the memory on SQLite
 

@@ -144,7 +144,7 @@ async def webhook(request: Request) -> None:
     body, signature = await request.body(), request.headers.get("Stripe-Signature", "")
     try:
         event = client.construct_event(body, signature, WEBHOOK_SECRET)
-    except (stripe.SignatureVerificationError, ValueError):
+    except stripe.SignatureVerificationError, ValueError:
         raise HTTPException(400, "This event isn't signed by Stripe.") from None
     if event.type in ("checkout.session.completed", "checkout.session.async_payment_succeeded"):
         await accept(event.data.object)
@@ -155,7 +155,7 @@ async def return_page(session_id: str) -> RedirectResponse:
     try:
         session = await client.v1.checkout.sessions.retrieve_async(session_id)
         order = session.metadata.order
-    except (stripe.InvalidRequestError, AttributeError):
+    except stripe.InvalidRequestError, AttributeError:
         raise HTTPException(404, "This isn't a checkout of this shop.") from None
     await accept(session)
     return RedirectResponse(f"/orders/{quote(order)}", 303)

@@ -244,5 +244,5 @@ async def decide(run: Turn, ok: Annotated[StrictBool, Body(embed=True)]) -> None
     try:
         (key,) = [question.effect_key for question in (await run.record()).questions if question.open]
         await (log.approve if ok else log.reject)(run.id, key, by="staff")
-    except (ValueError, effectlog.ActionRefused):
+    except ValueError, effectlog.ActionRefused:
         raise HTTPException(409, "This turn waits for no approval, or for several.") from None

@@ -58,7 +58,7 @@ def has_room_in_memory() -> bool:
     """Whether temporary files may lie in memory; a container's own /dev/shm is often too small."""
     try:
         found = os.statvfs(MEMORY)
-    except (AttributeError, OSError):  # Windows and macOS.
+    except AttributeError, OSError:  # Windows and macOS.
         return False
     executes = not found.f_flag & os.ST_NOEXEC  # The programs of a server may be copied there.
     return executes and os.access(MEMORY, os.W_OK) and found.f_bavail * found.f_frsize >= ROOM_IN_MEMORY

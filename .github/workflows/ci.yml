@@ -39,7 +39,7 @@ jobs:
       matrix:
         step: ${{ fromJSON(needs.plan.outputs.steps) }}
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       # Tests mount a small disk, make network namespaces, kill parents, and keep their stores in memory.
       options: --privileged --init --shm-size=6g
     steps:
@@ -57,10 +57,6 @@ jobs:
   macos:
     runs-on: macos-latest
     timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.14"]
     defaults:
       run:
         shell: bash -c "ulimit -n 256 && bash -e {0}" # A terminal's limit, which the runner raises.
@@ -70,7 +66,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.15"
       - run: python3 -m venv .venv && .venv/bin/pip install -q -e . && .venv/bin/effectlog demo
       - run: .venv/bin/pip install -q -c .ci/constraints.txt -e ".[test]" && .venv/bin/pytest
       - run: .venv/bin/pytest -m core
@@ -78,10 +74,6 @@ jobs:
   windows:
     runs-on: windows-latest
     timeout-minutes: 45
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.14"]
     defaults:
       run:
         shell: powershell # The one that comes with Windows.
@@ -91,7 +83,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.15"
       - run: python -m venv .venv
       - run: .venv\Scripts\pip install -q -c .ci/constraints.txt -e ".[test]"
       - run: .venv\Scripts\effectlog demo

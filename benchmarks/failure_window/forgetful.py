@@ -8,7 +8,7 @@ anything, and the first to finish wins. For experiments: the check at open refus
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -17,8 +17,6 @@ from effectlog.store import commands as c
 if TYPE_CHECKING:
     from effectlog.store.protocol import RunFilter, Store
     from effectlog.store.rows import RunRow, StoredRun, StoredSummary
-
-R = TypeVar("R", "StoredRun", "StoredSummary")
 
 
 class ForgetfulStore:
@@ -87,6 +85,6 @@ class ForgetfulStore:
         return []
 
 
-def _without_owner(stored: R) -> R:
+def _without_owner[R: (StoredRun, StoredSummary)](stored: R) -> R:
     stored.row.owner, stored.row.lease_expires, stored.row.lease_clock = None, 0.0, ""
     return stored

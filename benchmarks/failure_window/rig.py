@@ -120,7 +120,7 @@ class Player:
             while self._pipe.poll():
                 told = self._pipe.recv()
                 self._stage.add(self.name, told.pop("event"), told.pop("at"), **told)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             self._loop.remove_reader(self._pipe.fileno())
 
     def _left(self) -> None:

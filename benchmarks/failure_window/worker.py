@@ -75,7 +75,7 @@ class Link:
         while True:
             try:
                 order = self._pipe.recv()
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 os._exit(1)
             self._loop.call_soon_threadsafe(self.opened.set if order == "open" else self._go.release)
 

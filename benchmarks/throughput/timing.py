@@ -8,11 +8,8 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from statistics import median
-from typing import TypeVar
 
 from benchmarks.throughput.figures import Rate
-
-T = TypeVar("T")
 
 EFFECTS = 5
 """Effects of a short run."""
@@ -65,7 +62,7 @@ class LongRun:
         return failed.rate(self.effects, until=caught_up)
 
 
-async def by_callers(callers: Sequence[Callable[[], Awaitable[T]]], calls: int) -> list[T]:
+async def by_callers[T](callers: Sequence[Callable[[], Awaitable[T]]], calls: int) -> list[T]:
     """Makes so many calls in all. Each caller awaits one call before it makes the next."""
     todo = iter(range(calls))
     answers: list[T] = []

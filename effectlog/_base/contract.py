@@ -260,7 +260,7 @@ class Destination:
             return self.rate.name
         return self.name if self.account is None else f"{self.name} ({self.account})"
 
-    def replace(self, **changes: Any) -> "Destination":
+    def replace(self, **changes: Any) -> Destination:
         """Return a copy with the given fields changed. A default margin is recomputed from the retention."""
         unknown = changes.keys() - {field.name for field in dataclasses.fields(self)}
         if unknown:
@@ -305,7 +305,7 @@ class Destination:
             return CAUTIOUS_HORIZON
         return self.retention - self.margin
 
-    def shares_keys_with(self, other: "Destination") -> bool:
+    def shares_keys_with(self, other: Destination) -> bool:
         """Whether this destination also recognises keys that were sent under the ``other`` contract."""
         return (self.name, self.account) == (other.name, other.account)
 
@@ -319,7 +319,7 @@ class Destination:
         return data
 
     @classmethod
-    def from_json(cls, data: Mapping[str, Any]) -> "Destination":
+    def from_json(cls, data: Mapping[str, Any]) -> Destination:
         """Rebuild a contract, without its functions, from ``to_json`` output. Unknown fields are ignored.
 
         Raises ConfigurationError if the data is not a valid contract.
@@ -402,7 +402,7 @@ def _set_duration(contract: Destination, field: str) -> None:
     given = getattr(contract, field)
     try:
         value = as_timedelta(given)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         value = None
     if value is None or isinstance(given, bool):
         raise _refused(
@@ -419,7 +419,7 @@ def _as_date(contract: Destination) -> date | None:
         return value
     try:
         return date.fromisoformat(f"{value}-01" if re.fullmatch(r"\d{4}-\d{2}", value) else value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise _refused(
             contract, "checked_on", f"must be a date or a string like '2026-11', not {value!r}"
         ) from None

@@ -31,7 +31,7 @@ def quit_in(error: BaseException | None) -> BaseException | None:
 
 
 def is_debuggers(error: BaseException | None) -> bool:
-    """Whether a debugger has just raised this. Since Python 3.14, pdb calls ``sys.exit``."""
+    """Whether a debugger has just raised this. pdb calls ``sys.exit``."""
     if isinstance(error, SystemExit):
         return raised_in(error, "pdb", "do_quit")
     return error is not None and type_name(type(error)) in _OF_DEBUGGERS and not is_joined(type(error))

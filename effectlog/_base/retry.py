@@ -87,7 +87,7 @@ class Retry:
         max_delay: Duration = 300.0,
         jitter: float = 0.1,
         give_up_on: type[BaseException] | Sequence[type[BaseException]] = (),
-    ) -> "Retry":
+    ) -> Retry:
         """Return the policy of a task's ``retry="patient"``, with these fields changed.
 
         The default attempts and pauses last a day, so a shorter ``max_delay`` needs more ``max_attempts``.
@@ -102,7 +102,7 @@ class Retry:
         return Patient(max_attempts, max_crashes, delay, backoff, max_delay, jitter, give_up_on)
 
     @staticmethod
-    def checked(given: Any, what: str, otherwise: str = "") -> "Retry | None":
+    def checked(given: Any, what: str, otherwise: str = "") -> Retry | None:
         """Return ``given`` if it is a ``Retry`` or None. Otherwise raise ConfigurationError."""
         if given is None or isinstance(given, Retry):
             return given

@@ -11,14 +11,13 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import timedelta
 from functools import wraps
-from typing import Any, TypeGuard, TypeVar, cast
+from typing import Any, TypeGuard, cast
 
 from effectlog._base.internals.callers import is_being_decorated
 from effectlog._base.printable import shown
+from effectlog._base.signatures import read_signature
 from effectlog.clock import Duration
 from effectlog.errors import ConfigurationError, EncodingError
-
-F = TypeVar("F", bound="Callable[..., Any]")
 
 CENTURY = 100 * 365.25 * 86_400.0
 """The longest allowed duration, in seconds. The cap keeps every computed timestamp storable."""
@@ -142,7 +141,7 @@ def refuse_options(what: str, given: Iterable[str], known: Iterable[str]) -> Non
             raise ConfigurationError(f"{what} has no option {option}={hint}")
 
 
-def answers(what: str) -> Callable[[F], F]:
+def answers[F: Callable[..., Any]](what: str) -> Callable[[F], F]:
     """Return a decorator that checks a function's keyword arguments with ``refuse_options``."""
 
     def decorate(function: F) -> F:
@@ -204,7 +203,7 @@ def refuse_bare(decorator: str, key: Any) -> None:
     name, code = getattr(function, "__name__", ""), getattr(function, "__code__", None)
     if code is None or name == "<lambda>" or not is_being_decorated(key, code):
         return
-    first = next((one for one in inspect.signature(function).parameters if one not in ("self", "cls")), None)
+    first = next((one for one in read_signature(function).parameters if one not in ("self", "cls")), None)
     example = name if first is None else f"{name}:{{{first}}}"
     raise ConfigurationError(
         f"{decorator} needs a key that names the operation within its run; write "

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import contextvars
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from effectlog._base.internals.callers import users_line
 from effectlog._core.context import carried_names, hooks
 from effectlog.errors import ConfigurationError
-
-V = TypeVar("V", bound=contextvars.ContextVar[Any])
 
 Carried = dict[str, list[Any]]
 COMPARED_AS = "carried "
@@ -45,7 +43,7 @@ locale: contextvars.ContextVar[list[Any]] = contextvars.ContextVar("effectlog_lo
 """The locale of the attempt's run. Django keeps its own by thread, so each thread of a body enters this."""
 
 
-def carry(variable: V, *, compare: bool = True) -> V:
+def carry[V: contextvars.ContextVar[Any]](variable: V, *, compare: bool = True) -> V:
     """Store a context variable's value with each new run, and set it in each attempt, child run and undo.
 
     Call this at import, in a module that callers and workers both import. A worker that lacks the

@@ -3,8 +3,7 @@
 A ``Portal`` runs the async methods on a background event loop, so nothing is implemented twice.
 """
 
-from __future__ import annotations
-
+# Annotations are evaluated here: in a string, ``get_type_hints`` would miss the class's type parameters.
 import asyncio
 import atexit
 import contextlib
@@ -17,7 +16,7 @@ import weakref
 from collections.abc import Callable, Coroutine, Iterator
 from contextvars import Context
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, cast
 
 from effectlog._base.error_info import drop_our_frames
 from effectlog._base.internals.callers import users_line, waiting_at
@@ -37,13 +36,8 @@ from effectlog.store.caller_transactions import without_waiting
 
 logger = logging.getLogger("effectlog")
 
-T = TypeVar("T")
-P = ParamSpec("P")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
 
-
-def blocking(
+def blocking[**P, T](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Any, P], T]:
     """Declare the blocking version of an async method, with the same signature, in a class body.
@@ -87,7 +81,7 @@ class SyncWithin:
         self._async = within
         self._portal = portal
 
-    def enqueue(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> SyncRun[R]:
+    def enqueue[**P, R](self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> SyncRun[R]:
         """Blocking version of ``Within.enqueue``."""
         return SyncRun(without_waiting(self._async.enqueue(task, *args, **kwargs)), self._portal)
 
@@ -110,16 +104,16 @@ class SyncWithin:
     approve = blocking(Within.approve)
     reject = blocking(Within.reject)
 
-    def _call(self, coroutine: Coroutine[Any, Any, T], _twin: str) -> T:
+    def _call[T](self, coroutine: Coroutine[Any, Any, T], _twin: str) -> T:
         """Run the coroutine on the caller's thread, which owns the transaction."""
         return without_waiting(coroutine)
 
 
 @shown_in("effectlog.sync")
-class SyncRun(Generic[R_co]):
+class SyncRun[R]:
     """Blocking version of ``Run``, for code without an event loop."""
 
-    def __init__(self, run: Run[R_co], portal: Portal) -> None:
+    def __init__(self, run: Run[R], portal: Portal) -> None:
         self._async = run
         self._portal = portal
         self._call = portal.call
@@ -143,7 +137,7 @@ class SyncRun(Generic[R_co]):
         """Whether the call that returned this handle created the run."""
         return self._async.created
 
-    def result(self, timeout: Duration | None = None) -> R_co:
+    def result(self, timeout: Duration | None = None) -> R:
         """Blocking version of ``Run.result``."""
         if attempt_or_none() is not None:
             return results_in_attempt("result()", [self._async], timeout)[0]
@@ -212,7 +206,7 @@ class Portal:
         self._pid = os.getpid()
         self._finalizer: weakref.finalize[..., Any] | None = None
 
-    def call(self, coroutine: Coroutine[Any, Any, T], twin: str) -> T:
+    def call[T](self, coroutine: Coroutine[Any, Any, T], twin: str) -> T:
         """Run the coroutine and return its result. ``twin`` names the async API to suggest in errors."""
         if running_loop() is not None:
             coroutine.close()
@@ -258,7 +252,7 @@ class Portal:
                 )
                 try:
                     self._thread.start()
-                except RuntimeError as error:  # Python 3.12 starts no thread in an ``atexit`` handler.
+                except RuntimeError as error:  # The system has no thread left, or Python is shutting down.
                     loop.close()
                     raise StoreClosed(f"log.sync can't start its thread: {error}") from error
                 self._loop = loop
@@ -284,7 +278,7 @@ class Portal:
         last = loop.shutdown_asyncgens()
         try:
             self._pending.add(asyncio.run_coroutine_threadsafe(last, loop)).result()
-        except (StoreClosed, RuntimeError):  # The background thread has already exited.
+        except StoreClosed, RuntimeError:  # The background thread has already exited.
             last.close()
         if self._finalizer is not None:
             self._finalizer.detach()
@@ -328,7 +322,7 @@ def _lost() -> StoreClosed:
     )
 
 
-class _Call(Generic[T]):
+class _Call[T]:
     """A coroutine that can be cancelled without its future, whether or not it was submitted or has begun."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:

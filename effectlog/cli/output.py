@@ -34,7 +34,7 @@ def stderr_is_stdout() -> bool:
     """Whether standard output and standard error go to the same terminal or file."""
     try:
         return os.path.sameopenfile(sys.stdout.fileno(), sys.stderr.fileno())
-    except (OSError, ValueError):  # A stream is closed, or was replaced by an object that is not a file.
+    except OSError, ValueError:  # A stream is closed, or was replaced by an object that is not a file.
         return False
 
 
@@ -42,7 +42,7 @@ def is_piped() -> bool:
     """Whether another program reads standard output, and so may be writing to the same terminal."""
     try:
         return stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode)
-    except (AttributeError, OSError, ValueError):
+    except AttributeError, OSError, ValueError:
         return False
 
 

@@ -11,13 +11,11 @@ import threading
 import time
 import warnings
 from collections.abc import Iterator, Sequence
-from typing import Self, TypeVar
+from typing import Self
 
 import click
 
 from effectlog.cli.output import is_piped, progress_hidden, progress_line, stderr_is_terminal
-
-T = TypeVar("T")
 
 _INTERVAL = 0.1
 """Seconds between redraws."""
@@ -62,7 +60,7 @@ class Progress:
     def advance(self) -> None:
         self._done += 1
 
-    def each(self, label: str, items: Sequence[T]) -> Iterator[T]:
+    def each[T](self, label: str, items: Sequence[T]) -> Iterator[T]:
         """Yield the items, and count each when the next is taken."""
         self.show(label, 0, len(items))
         for item in items:

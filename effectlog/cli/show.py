@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 from itertools import groupby
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 from msgspec import Struct
@@ -54,8 +54,6 @@ from effectlog.cli.output import Column, short_id, table, width
 from effectlog.cli.run_name import RunName, run_options
 from effectlog.log import EffectLog
 from effectlog.store.rows import EffectRow, StoredDoubt, StoredRun
-
-T = TypeVar("T")
 
 
 @command
@@ -257,7 +255,7 @@ _MARKS = (
 def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
     """Yield a table for each kind of record in the run, then the decisions and evidence for its effects."""
 
-    def recent(rows: Sequence[T], is_open: Callable[[T], bool] = lambda _: False) -> Sequence[T]:
+    def recent[T](rows: Sequence[T], is_open: Callable[[T], bool] = lambda _: False) -> Sequence[T]:
         """Return all rows of a short table. For a long one, return recent open rows, then the newest rows."""
         if whole or len(rows) <= 2 * _NEWEST:
             return rows

@@ -14,7 +14,7 @@ import re
 from datetime import UTC, datetime
 from email.message import Message
 from email.utils import format_datetime, parseaddr
-from typing import Final, TypeVar
+from typing import Final
 
 from effectlog._core.context import current_request
 from effectlog._core.sending_keys.one_request import check_stamped
@@ -23,10 +23,8 @@ _NO_DOMAIN: Final = "effectlog.invalid"  # RFC 2606 reserves .invalid, so this i
 _STAMPED: Final = ("message-id:", "date:")
 _BOUNDARY: Final = re.compile(r';\s*boundary="?[^";]*"?')
 
-AnyMessage = TypeVar("AnyMessage", bound=Message)
 
-
-def stamp(message: AnyMessage, *, domain: str | None = None) -> AnyMessage:
+def stamp[AnyMessage: Message](message: AnyMessage, *, domain: str | None = None) -> AnyMessage:
     """Set the message's ``Message-ID`` and ``Date`` from the current effect, and return the message.
 
     The id is ``<operation id@domain>``, where ``domain`` defaults to the sender's. The date is the time of

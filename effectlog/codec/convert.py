@@ -6,6 +6,7 @@ import inspect
 import sys
 import types
 import typing
+from annotationlib import Format, ForwardRef, get_annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
@@ -178,8 +179,8 @@ def return_annotation(function: Callable[..., Any]) -> Any:
     try:
         return typing.get_type_hints(target, include_extras=True).get("return", Any)
     except Exception:
-        declared = getattr(target, "__annotations__", {}).get("return", Any)
-        return Any if isinstance(declared, str) else declared
+        declared = get_annotations(target, format=Format.FORWARDREF).get("return", Any)
+        return Any if isinstance(declared, str | ForwardRef) else declared
 
 
 def convert(value: object, annotation: Any) -> Any:

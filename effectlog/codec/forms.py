@@ -8,12 +8,10 @@ from contextlib import suppress
 from functools import lru_cache
 from importlib import import_module
 from pathlib import PurePath
-from typing import Any, TypeVar
+from typing import Any
 
 from effectlog.codec import classes, http_responses, orm_rows, plain_like, stripe_objects
 from effectlog.codec.classes import Form
-
-T = TypeVar("T")
 
 _LIBRARIES: tuple[tuple[str, Callable[[type], Form | None]], ...] = (
     ("django.db.models", orm_rows.django_form),
@@ -84,7 +82,7 @@ def content_of(value: Any) -> Any:
     return NotImplemented
 
 
-def for_first_caller(value: T, copy: T) -> T:
+def for_first_caller[T](value: T, copy: T) -> T:
     """Return ``value`` if a form may have left out any part of it, and otherwise its decoded ``copy``.
 
     The caller that made the value may need what was left out, such as an API key.

@@ -71,7 +71,7 @@ def message_of(fields: dict[str, Any]) -> Any:
     """Rebuild a message from the result of ``fields_of``."""
     message: Any = EmailMultiAlternatives() if "alternatives" in fields else EmailMessage()
     vars(message).update(fields, attachments=list(map(_part_of, fields["attachments"])))
-    if "alternatives" in fields:  # From Django 5.2 on, each is a named tuple.
+    if "alternatives" in fields:  # Each is a named tuple.
         message.alternatives = EmailMultiAlternatives(alternatives=fields["alternatives"]).alternatives
     return message
 
@@ -112,8 +112,7 @@ def _part_fields(part: Any) -> Any:
 
 def _part_of(stored: Any) -> Any:
     if isinstance(stored, list):
-        named = getattr(mail, "EmailAttachment", None)  # Django 5.2
-        return named(*stored) if named else tuple(stored)
+        return mail.EmailAttachment(*stored)
     part, body = MIMEPart() if stored["modern"] else MIMEBase("text", "plain"), stored["body"]
     del part["Content-Type"], part["MIME-Version"]
     for name, value in stored["headers"]:

@@ -6,7 +6,6 @@ import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
-from typing import ParamSpec, TypeVar
 
 import wrapt
 from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
@@ -34,9 +33,6 @@ from effectlog.django.project import get_log, setting, test_logs, under_test
 from effectlog.django.store_per_test import follow_test_runner
 from effectlog.django.testing import lending
 from effectlog.errors import ConfigurationError
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 class EffectlogConfig(AppConfig):
@@ -90,7 +86,7 @@ def _close_new_connections() -> Iterator[None]:
     finally:
         for one in set(connections.all(initialized_only=True)).difference(earlier):
             one.close()
-            # Django never closes a test's in-memory database, and Python 3.13 warns when the thread ends.
+            # Django never closes a test's in-memory database, and Python warns when the thread ends.
             # The test's own connection keeps the data.
             if str(one.settings_dict["NAME"]).startswith("file:memorydb_"):
                 BaseDatabaseWrapper.close(one)
@@ -129,6 +125,6 @@ def _hooked_thread() -> Iterator[Executor]:
 class _OneThread(ThreadPoolExecutor):
     used = False
 
-    def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Future[R]:
+    def submit[**P, R](self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Future[R]:
         self.used = True
         return super().submit(fn, *args, **kwargs)

@@ -11,7 +11,7 @@ from effectlog import ConfigurationError, EffectLog, Task, current_log
 from effectlog._base.internals.callers import users_code
 from effectlog._core.context import attempt_or_none
 from effectlog.django.address import default_database
-from effectlog.log import P, PreparedCall, opened_for_good
+from effectlog.log import PreparedCall, opened_for_good
 
 _KEYS = (
     "STORE",
@@ -64,7 +64,7 @@ def get_log() -> EffectLog:
     return current_log() if attempt_or_none() else opened_for_good(configured_log())
 
 
-def enqueue(task: Task[P, Any, Any], /, *args: P.args, **kwargs: P.kwargs) -> str:
+def enqueue[**P](task: Task[P, Any, Any], /, *args: P.args, **kwargs: P.kwargs) -> str:
     """Enqueue a run, and return its run key. Raises what ``EffectLog.enqueue`` raises.
 
     The run is durable on return, or inside ``atomic()`` once that has committed. A rollback discards it.

@@ -7,13 +7,11 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
 from effectlog.store.rules.late_outcomes import is_late_outcome
-
-T = TypeVar("T")
 
 
 class EndedByItselfError(Exception):
@@ -133,7 +131,7 @@ def is_stale(outcome: c.Outcome) -> bool:
     return outcome.late or is_late_outcome(outcome.effect.resolved_by or "")
 
 
-def without_waiting(coroutine: Coroutine[Any, Any, T]) -> T:
+def without_waiting[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine without an event loop. It must use a blocking driver and never suspend."""
     try:
         coroutine.send(None)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import uuid
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol, TypeVar, runtime_checkable
+from typing import Protocol, runtime_checkable
 
 from effectlog._base.model import AttemptOutcome, Policy, RunState
 from effectlog.clock import Clock
@@ -19,8 +19,6 @@ from effectlog.store import commands as c
 from effectlog.store.commands import Command, Outcome
 from effectlog.store.protocol import RemembersProof, Store
 from effectlog.store.rows import NewRun, RequestClock, RunRow, StoredRun
-
-T = TypeVar("T")
 
 # --- Dry runs -----------------------------------------------------------------------------------------------
 # No other connection ever sees a dry run's writes, even if the process is killed partway through.
@@ -43,7 +41,7 @@ class DryRunTarget(Protocol):
 class SupportsDryRun(Protocol):
     """A store that can apply commands and then roll them back."""
 
-    async def dry_run(self, use: Callable[[DryRunTarget], Awaitable[T]]) -> T:
+    async def dry_run[T](self, use: Callable[[DryRunTarget], Awaitable[T]]) -> T:
         """Run ``use`` on this store in one transaction, then roll the transaction back."""
         ...
 

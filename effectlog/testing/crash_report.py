@@ -8,7 +8,6 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 from effectlog._base.error_info import type_name
 from effectlog._base.model import (
@@ -32,7 +31,7 @@ from effectlog.store.rows import StoredRun
 from effectlog.store.rules.undo import PREFIX
 from effectlog.testing.crash_runs import MAIN, UNDO, is_undo, label, name_of, undo_name
 
-Runs: TypeAlias = Mapping[str, RunRecord]
+type Runs = Mapping[str, RunRecord]
 """The followed runs of one round, by name."""
 
 

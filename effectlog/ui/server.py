@@ -85,7 +85,7 @@ def _local_user() -> str:
     """Return the OS user name to store with decisions. Fall back to the uid, as a container may require."""
     try:
         return getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return f"user {os.getuid()}"
 
 

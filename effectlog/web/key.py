@@ -14,6 +14,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 
 from effectlog import errors
+from effectlog._base.signatures import read_signature
 from effectlog._core.runs.request_deadline import REQUEST_MARK
 
 try:
@@ -101,8 +102,8 @@ class IdempotencyKey(Depends):
 def _annotation_of_request(scope: Any) -> object:
     """Return the annotation of the function's parameter for the request, or None if it takes other values."""
     try:
-        first, *others = inspect.signature(scope).parameters.values()
-    except (TypeError, ValueError):  # It has no parameters, or is no function.
+        first, *others = read_signature(scope).parameters.values()
+    except TypeError, ValueError:  # It has no parameters, or is no function.
         return None
     takes_it = first.annotation is first.empty or re.search(r"\b(Request|HTTPConn)", str(first.annotation))
     injected = any(one.default is one.empty or "fastapi" in type(one.default).__module__ for one in others)

@@ -1,4 +1,4 @@
-FROM python:3.13-slim
+FROM python:3.15-slim
 COPY wheels /wheels
 RUN pip install --no-cache-dir "$(echo /wheels/*.whl)[metrics,postgres]"
 RUN useradd --uid 10001 shop && install --directory --owner=shop /data

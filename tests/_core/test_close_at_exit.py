@@ -8,7 +8,7 @@ import sys
 import pytest
 
 REGISTER, OPEN = "atexit.register(log.sync.close)", "log.sync.open()"
-NO_THREADS = "atexit.register(setattr, threading.Thread, 'start', refuse)"  # As in Python 3.12.
+NO_THREADS = "atexit.register(setattr, threading.Thread, 'start', refuse)"
 
 
 @pytest.mark.slow

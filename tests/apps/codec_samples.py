@@ -127,11 +127,11 @@ class Outer:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046 - as stored samples declare it
     content: T
 
 
-class Page(pydantic.BaseModel, Generic[T]):
+class Page(pydantic.BaseModel, Generic[T]):  # noqa: UP046 - as stored samples declare it
     items: list[T]
 
 

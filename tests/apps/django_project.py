@@ -26,8 +26,7 @@ PAGE = "".join((GUIDES / name).read_text(encoding="utf-8") for name in ("django_
 OVERRIDES = """
 import json, os
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
-if django.VERSION >= (5, 1):
-    DATABASES["default"]["OPTIONS"] = {"transaction_mode": "IMMEDIATE"}
+DATABASES["default"]["OPTIONS"] = {"transaction_mode": "IMMEDIATE"}
 globals().update(json.loads(os.environ["SETTINGS"]))
 if port := os.environ.get("SMTP_PORT"):
     EFFECTLOG.pop("EMAIL_BACKEND", None)

@@ -87,11 +87,10 @@ class Order(Base):
     scan = models.FileField(null=True)
     blob = models.BinaryField(default=b"x")
     touched = models.DateTimeField(auto_now=True)
-    if django.VERSION >= (5,):
-        rank = models.IntegerField(db_default=3)
-        twice = models.GeneratedField(
-            expression=models.F("cents") * 2, output_field=models.IntegerField(), db_persist=True
-        )
+    rank = models.IntegerField(db_default=3)
+    twice = models.GeneratedField(
+        expression=models.F("cents") * 2, output_field=models.IntegerField(), db_persist=True
+    )
 
     objects = Visible()
 

@@ -65,6 +65,8 @@ def test_the_type_hints_of_public_classes_resolve(module: str) -> None:
     classes = [value for name in home.__all__ if inspect.isclass(value := getattr(home, name))]
     assert classes
     for cls in classes:
+        if cls is effectlog.Task:  # It has no fields, and Python can't read the annotations of wrapt's proxy.
+            continue
         assert typing.get_type_hints(cls).keys() >= inspect.get_annotations(cls).keys()
 
 

@@ -12,14 +12,12 @@ from enum import Enum
 from typing import (
     Annotated,
     Any,
-    Generic,
     Literal,
     NamedTuple,
     NewType,
     NotRequired,
     Protocol,
     TypedDict,
-    TypeVar,
 )
 
 import msgspec
@@ -28,7 +26,6 @@ import pytest
 
 from effectlog.codec import declared, misfit
 
-T = TypeVar("T")
 Cents = NewType("Cents", int)
 
 
@@ -43,7 +40,7 @@ class Charge:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box[T]:
     inner: T
 
 
@@ -71,7 +68,20 @@ class Named(Protocol):
 
 FITS: list[tuple[Any, Any]] = [
     *((value, Any) for value in (1, None, "a", [])),
-    *((1, kind) for kind in (int, float, complex, object, Cents, int | str, int | None, Literal[1, 2], T)),
+    *(
+        (1, kind)
+        for kind in (
+            int,
+            float,
+            complex,
+            object,
+            Cents,
+            int | str,
+            int | None,
+            Literal[1, 2],
+            *Box.__type_params__,
+        )
+    ),
     *((True, kind) for kind in (bool, int)),
     *((None, kind) for kind in (None, int | None, type(None))),
     ("a", Annotated[str, "a note"]),

@@ -1,7 +1,7 @@
 """django-allauth's sign-up and password reset go through each row of the outbox's table in the Django guide.
 
 Each test has four visitors: both flows, with and without ``ATOMIC_REQUESTS``. They submit their forms while
-no worker runs, because before Django 5.1 any other writer can make a transaction on SQLite fail.
+no worker runs.
 """
 
 from __future__ import annotations

@@ -87,17 +87,15 @@ def test_the_mail_to_admins_never_replaces_the_tasks_error(
     assert len([one for one in mailbox.mails if "send_robust" not in one["Subject"]]) == mails
 
 
-if django.VERSION >= (5, 1):
-
-    @pytest.mark.slow
-    @pytest.mark.parametrize("database", ["postgres"])
-    def test_the_default_concurrency_fits_the_pool(shop: Project, database: str) -> None:
-        shop.settings["DATABASES"]["default"]["OPTIONS"] = {"pool": {"timeout": 10}}
-        shop.scenario("charges")
-        execute(shop, "for number in range(12): hold_a_connection.enqueue(number)")
-        assert [(run.state, len(run.attempts)) for run in finish(shop)] == [("succeeded", 1)] * 12
-        with shop.started(*WORKER, "--concurrency=5") as worker:
-            read_until(worker, "--concurrency 5 exceeds the 4 connections")
+@pytest.mark.slow
+@pytest.mark.parametrize("database", ["postgres"])
+def test_the_default_concurrency_fits_the_pool(shop: Project, database: str) -> None:
+    shop.settings["DATABASES"]["default"]["OPTIONS"] = {"pool": {"timeout": 10}}
+    shop.scenario("charges")
+    execute(shop, "for number in range(12): hold_a_connection.enqueue(number)")
+    assert [(run.state, len(run.attempts)) for run in finish(shop)] == [("succeeded", 1)] * 12
+    with shop.started(*WORKER, "--concurrency=5") as worker:
+        read_until(worker, "--concurrency 5 exceeds the 4 connections")
 
 
 @pytest.mark.parametrize("mailers", [{}, {"default": {"OPTIONS": {"port": 25}}}])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import django
 import pytest
 
 if TYPE_CHECKING:
@@ -69,7 +68,7 @@ def test_on_sqlite_it_never_waits_for_its_callers_write_lock(project: Project) -
 
 
 def test_it_never_waits_for_its_callers_write_lock_with_the_store_in_another_file(project: Project) -> None:
-    options = {"timeout": 0.5} | ({"transaction_mode": "IMMEDIATE"} if django.VERSION >= (5, 1) else {})
+    options = {"timeout": 0.5, "transaction_mode": "IMMEDIATE"}
     shop = {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3", "OPTIONS": options}
     project.settings = {"EFFECTLOG": {"STORE": "other.db"}, "DATABASES": {"default": shop}}
     assert "Ran 5 tests" in project.run("-m", "shop.once_in_atomic", "OtherFile")

@@ -8,7 +8,6 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
-import django
 import pytest
 
 from effectlog import EffectLog
@@ -72,13 +71,11 @@ def test_a_write_beside_an_open_cursor_works_although_opening_writes_too(databas
     run(database, f"{subscriber}{OPEN_CURSOR}\n{ATOMIC_WRITE}")
 
 
-if django.VERSION >= (5, 1):
-
-    def test_a_database_that_turns_off_wal_mode_needs_a_store_of_its_own(database: Path) -> None:
-        code = "connection.settings_dict['OPTIONS']['init_command'] = 'PRAGMA journal_mode = DELETE'\n"
-        code += "read(); send(); connection.close(); read()"
-        assert "name another file in EFFECTLOG['STORE']" in run(database, code)
-        assert "Subject:" not in run(database, code, STORE="runs.db")
+def test_a_database_that_turns_off_wal_mode_needs_a_store_of_its_own(database: Path) -> None:
+    code = "connection.settings_dict['OPTIONS']['init_command'] = 'PRAGMA journal_mode = DELETE'\n"
+    code += "read(); send(); connection.close(); read()"
+    assert "name another file in EFFECTLOG['STORE']" in run(database, code)
+    assert "Subject:" not in run(database, code, STORE="runs.db")
 
 
 def test_under_gevent_queries_work_and_mail_is_sent_at_once(database: Path) -> None:

@@ -79,7 +79,7 @@ def test_no_public_name_is_missing_and_each_path_can_be_imported() -> None:
         if inspect.isclass(cls) and not cls.__module__.startswith(OPAQUE):
             ours = [base for base in cls.__mro__ if str(base.__module__).partition(".")[0] == "effectlog"]
             bases = [shown.get((base.__name__, id(base)), "") for base in ours]
-            members = {one for base in ours for one in (*vars(base).get("__annotations__", ()), *vars(base))}
+            members = {one for base in ours for one in (*inspect.get_annotations(base), *vars(base))}
             for written in members - INSIDE:
                 listed = rf"(?m)^### `\w+\.{written}`|^- `{written}`|\[`{written}`\]|[ (]{written}: "
                 if not written.startswith("_") and not re.search(listed, "".join(bases)):

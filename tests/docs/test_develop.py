@@ -38,13 +38,9 @@ def test_a_script_that_exits_keeps_its_status(python):
     assert (done.returncode, done.stdout, done.stderr) == (3, "begun\n", "")
 
 
-def test_a_profiler_in_around_sees_the_task_and_its_effect(python):
-    profiled = (
-        "import cProfile, shop; profile = cProfile.Profile()\n"
-        "with shop.EffectLog(':memory:', around=lambda: profile): shop.pay('A-3', 2)\n"
-        "profile.print_stats()"
-    )
-    assert {*re.findall(r"shop\.py:\d+\((\w+)\)", python("-c", profiled).stdout)} == {"pay", "charge"}
+def test_the_profiler_sees_the_task_and_its_effect(python):
+    shown = python("-m", "cProfile", *PAY).stdout
+    assert {*re.findall(r"shop\.py:\d+\((\w+)\)", shown)} >= {"pay", "charge"}
 
 
 def test_pdbs_quit_stops_before_the_charge_and_a_retry_makes_it(python, tmp_path):

@@ -138,7 +138,7 @@ class Child:
     def gone(self) -> bool:
         return self._gone.is_set()
 
-    def __enter__(self) -> "Child":
+    def __enter__(self) -> Child:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -28,9 +28,7 @@ class Ghost:
         self.lease = lease
         self.fence = c.Fence(run.id, 1)
 
-    async def begin(
-        self, task: str, effect: str, key: str, arguments: dict[str, Any] | None = None
-    ) -> "Ghost":
+    async def begin(self, task: str, effect: str, key: str, arguments: dict[str, Any] | None = None) -> Ghost:
         """Claim and announce the request in one transaction, so that no lease is too short for it."""
         limit = (c.TaskLimit((task,)),)
         claim = c.Claim(self.owner, "paused worker", self.lease, limit, 1, run_id=self.run.id)
@@ -58,7 +56,7 @@ class Ghost:
             destination=spec.destination_json,
         )
 
-    def lapse(self) -> "Ghost":
+    def lapse(self) -> Ghost:
         """Let its lease run out, so that the next worker takes over at once."""
         time.sleep(2 * self.lease)
         return self

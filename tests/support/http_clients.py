@@ -215,7 +215,7 @@ def by_sendgrid(call: Call) -> None:
             client.send({"subject": "x"})
         except Exception as error:
             if isinstance(error.__context__, urllib.error.HTTPError):
-                error.__context__.close()  # SendGrid leaves it open, and Python 3.14 warns of that.
+                error.__context__.close()  # SendGrid leaves it open, and Python warns of that.
             raise
 
 

@@ -79,9 +79,6 @@ SLOW_TIME_LIMIT = 600
 """Seconds. Beside tests that each start several workers, a test that computes takes seven times as long."""
 
 LISTED_SKIPS = {
-    "eager tasks came with Python 3.12": "*",
-    "tasks begin eagerly since Python 3.12": "*",
-    "threads can inherit a context since Python 3.14": "suite 3.12 3.13",
     "a sync agent can't call an async tool": "*",
     "Windows": "windows",
     "only Linux ": "windows macos",

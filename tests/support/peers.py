@@ -11,9 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from typing import Any, TypeVar
-
-Server = TypeVar("Server", bound=HTTPServer)
+from typing import Any
 
 
 @contextmanager
@@ -226,7 +224,7 @@ def scripted(*answers: tuple[int, str] | None) -> Iterator[tuple[str, list[bytes
 
 
 @contextmanager
-def in_thread(server: Server) -> Iterator[Server]:
+def in_thread[Server: HTTPServer](server: Server) -> Iterator[Server]:
     """Serve during the block, and then close the server."""
     with server:
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))

@@ -13,12 +13,11 @@ import linecache
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from effectlog import EffectLog
 
-T = TypeVar("T")
 
 TIMEOUT = 100.0
 """Seconds. Just under a test's time limit, so that the failure names the condition."""
@@ -27,7 +26,7 @@ INTERVAL = 0.01
 _real_monotonic = partial(time.monotonic)  # freezegun would replace a plain alias too.
 
 
-async def eventually(
+async def eventually[T](
     read: Callable[[], Awaitable[T] | T],
     holds: Callable[[T], object] = bool,
     *,
@@ -57,7 +56,7 @@ async def eventually(
         raise AssertionError(_message(read, holds, timeout, last)) from None
 
 
-def eventually_sync(
+def eventually_sync[T](
     read: Callable[[], T],
     holds: Callable[[T], object] = bool,
     *,
@@ -82,7 +81,9 @@ async def reported(log: EffectLog, pid: int | None = None) -> None:
     )
 
 
-def _message(read: Callable[..., object], holds: Callable[..., object], timeout: float, last: list[T]) -> str:
+def _message[T](
+    read: Callable[..., object], holds: Callable[..., object], timeout: float, last: list[T]
+) -> str:
     condition = read if holds is bool else holds
     name = getattr(condition, "__qualname__", repr(condition))
     if name.endswith("<lambda>"):

@@ -153,7 +153,7 @@ class Server:
         while True:
             try:
                 return asyncio.run(_answer(self.socket_url))
-            except (OSError, asyncpg.PostgresError):
+            except OSError, asyncpg.PostgresError:
                 assert self._process is not None
                 if self._process.poll() is not None or time.monotonic() > deadline:
                     raise AssertionError((self.folder / "log").read_text()) from None

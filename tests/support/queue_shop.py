@@ -10,12 +10,11 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Self
 
 from effectlog import EffectLog, RunRecord
 from support.polling import eventually_sync
 
-T = TypeVar("T")
 PAGE = Path(__file__).parents[2] / "docs" / "guides/task_queues.md"
 _GATE = """
 def gate(order):
@@ -31,7 +30,7 @@ def gate(order):
 """
 
 
-def until(look: Callable[[], T | None], patience: float = 40.0) -> T:
+def until[T](look: Callable[[], T | None], patience: float = 40.0) -> T:
     """Return the first true value of ``look``."""
     return eventually_sync(look, timeout=patience, interval=0.02)
 

@@ -62,16 +62,6 @@ def test_leases_follow_a_clock_that_all_processes_share() -> None:
     assert before < float(now) < clock.monotonic()
 
 
-@pytest.fixture
-def _windows_wall_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Before Python 3.13 it moves in steps there. Wine's doesn't, so the steps are made here."""
-    if WINDOWS and sys.version_info < (3, 13):
-        now = time.time_ns
-        monkeypatch.setattr(time, "time_ns", lambda: now() // 15_625_000 * 15_625_000)
-        monkeypatch.setattr(time, "time", lambda: time.time_ns() / 1e9)
-
-
-@pytest.mark.usefixtures("_windows_wall_clock")
 def test_run_ids_keep_their_order_within_a_step_of_the_clock() -> None:
     ids = []
     for _ in range(40):
@@ -100,7 +90,6 @@ def books_again(room: int) -> None:
     raise LookupError(room)
 
 
-@pytest.mark.usefixtures("_windows_wall_clock")
 def test_a_cancellation_just_before_a_booking_is_not_taken_for_its_undo() -> None:
     with EffectLog(":memory:") as log:
         for room in range(10):

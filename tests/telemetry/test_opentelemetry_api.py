@@ -58,7 +58,7 @@ assert not [name for name in sys.modules if name.startswith("opentelemetry.sdk")
 HALF_IMPORTED = """
 import sys, threading
 from concurrent.futures import ThreadPoolExecutor, wait
-from effectlog.telemetry.settings import meter_provider
+from effectlog._core.telemetry.settings import meter_provider
 
 class Pause:
     reached, over = threading.Event(), threading.Event()

@@ -118,8 +118,8 @@ def python(folder: Path, *arguments: str, **environment: str) -> subprocess.Comp
 
 
 def install_old_pytest(folder: Path) -> None:
-    """The first release that works on Python 3.11, with a pluggy that lacks ``wrapper=``."""
-    install = ["pip", "install", "--quiet", f"--target={folder}", "pytest==6.2.5", "pluggy==0.13.1"]
+    """An early release that works on Python 3.15, with a pluggy that lacks ``wrapper=``."""
+    install = ["pip", "install", "--quiet", f"--target={folder}", "pytest==7.3.2", "pluggy==0.13.1"]
     subprocess.run([sys.executable, "-m", *install], check=True)
 
 
@@ -133,7 +133,7 @@ def test_the_pages_filters_fail_each_test_with_a_mistake_and_no_other(tmp_path: 
     path = os.pathsep.join([*old, str(ROOT)])
     options = ["-m", "pytest", "-p", "effectlog.testing.plugin", "-rfE", "--continue-on-collection-errors"]
     shown = python(tmp_path, *options, PYTHONPATH=path, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1").stdout
-    assert ("pytest-6.2.5" in shown) == (release == "old")
+    assert ("pytest-7.3.2" in shown) == (release == "old")
     assert sorted(re.findall(r"(?m)^(FAILED|ERROR) (?:\S*::)?(\S+)", shown)) == [
         ("ERROR", "test_at_import.py"),
         ("ERROR", "test_teardown"),

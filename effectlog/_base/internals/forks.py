@@ -11,10 +11,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import TypeVar
 from weakref import WeakSet
-
-T = TypeVar("T")
 
 
 def on_fork(**handlers: Callable[[], object]) -> None:
@@ -23,7 +20,7 @@ def on_fork(**handlers: Callable[[], object]) -> None:
         os.register_at_fork(**handlers)
 
 
-def abandoned_in_child(abandon: Callable[[T], object]) -> WeakSet[T]:
+def abandoned_in_child[T](abandon: Callable[[T], object]) -> WeakSet[T]:
     """Return a new weak set. A forked child calls ``abandon`` with each member."""
     members: WeakSet[T] = WeakSet()
 

@@ -22,7 +22,8 @@ def handled_by_task(task: asyncio.Task[Any]) -> BaseException | None:
     ``sys.exception`` knows only the running code. If the collector's order changes, a fallback that the
     handler starts on a thread or in another task gets no warning. Tested in ``test_duplicate_warnings.py``.
     """
-    handled, coroutine = None, task.get_coro()
+    handled = None
+    coroutine: Any = task.get_coro()
     while hasattr(coroutine, "cr_await"):
         last = gc.get_referents(coroutine)[-1]  # A coroutine that handles an exception lists it last.
         handled = last if issubclass(type(last), BaseException) else handled
@@ -33,11 +34,10 @@ def handled_by_task(task: asyncio.Task[Any]) -> BaseException | None:
 def handled_by_thread(thread: int) -> BaseException | None:
     """Return the exception that the thread with this ident is handling.
 
-    If the result changes its form again, such a fallback gets no warning either. Tested in
+    If the result changes its form, such a fallback gets no warning either. Tested in
     ``test_duplicate_warnings.py``.
     """
-    found: Any = sys._current_exceptions().get(thread)  # noqa: SLF001 - documented, despite its name
-    return found[1] if isinstance(found, tuple) else found  # type: ignore[no-any-return]  # a tuple before 3.12
+    return sys._current_exceptions().get(thread)  # noqa: SLF001 - documented, despite its name
 
 
 def in_except_block(handled: BaseException) -> bool:
@@ -58,7 +58,7 @@ def _except_blocks(source: str) -> list[range] | None:
     """Return the lines of each ``except`` block, or None if the source is missing or has changed."""
     try:
         handlers = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.ExceptHandler)]
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return None
     return [range(one.lineno, (one.end_lineno or 0) + 1) for one in handlers] if source else None
 

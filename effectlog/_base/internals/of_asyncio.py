@@ -1,15 +1,13 @@
-"""Finds out what asyncio doesn't tell: who cancelled a task, a loop's main task, and a task's context."""
+"""Finds out what asyncio doesn't tell: who cancelled a task, a loop's main task, and a wait's time limit."""
 
 from __future__ import annotations
 
 import asyncio
-import gc
 import sys
 import time
 import traceback
 import weakref
 from collections.abc import Callable
-from contextvars import Context
 from types import FrameType
 from typing import Any
 
@@ -92,7 +90,7 @@ _STARTS_LOOP = {
 
 
 def beneath_wait_for(outermost: Callable[..., Any]) -> bool:
-    """Whether the calling code runs under ``asyncio.wait_for``, which creates no task since Python 3.12.
+    """Whether the calling code runs under ``asyncio.wait_for``, which creates no task.
 
     The timeout of ``wait_for`` would restart each time a parked run resumes. Only the frames below
     ``outermost`` count.
@@ -107,17 +105,3 @@ def beneath_wait_for(outermost: Callable[..., Any]) -> bool:
             return True
         frame = frame.f_back
     return False
-
-
-def context_of(task: asyncio.Task[Any]) -> Context:
-    """Return the context in which the task runs.
-
-    Python 3.11 lacks ``Task.get_context``, so the garbage collector finds it. Otherwise a run would be parked
-    while one of its asyncio tasks still works. Tested in ``test_concurrent_work.py``.
-    """
-    if sys.version_info >= (3, 12):
-        return task.get_context()
-    return next((found for found in gc.get_referents(task) if isinstance(found, Context)), _NOWHERE)
-
-
-_NOWHERE = Context()

@@ -147,7 +147,7 @@ def _had_sent(error: BaseException) -> dict[bool | None, set[str]]:
         if check := _HAD_SENT.get((package, frame.f_code.co_name)):
             try:
                 found[bool(check(frame.f_locals))].add(package)
-            except (LookupError, TypeError, AttributeError):
+            except LookupError, TypeError, AttributeError:
                 found[None].add(package)
     return found
 

@@ -14,16 +14,15 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
-from effectlog._base.internals.of_asyncio import TIME_LIMITS, called_by, context_of, outlive_main
+from effectlog._base.internals.of_asyncio import TIME_LIMITS, called_by, outlive_main
 from effectlog._core.attempt.attempt import Attempt, contained
 from effectlog._core.attempt.body import retrieve_exception, running_loop
 from effectlog._core.attempt.stop import MustReplay
 from effectlog._core.context import Request, place
 from effectlog.errors import EffectLogControl
 
-T = TypeVar("T")
 logger = logging.getLogger("effectlog")
 
 # --- Work that prevents parking -----------------------------------------------------------------------------
@@ -128,7 +127,7 @@ def _tasks_beside(attempt: Attempt, loop: asyncio.AbstractEventLoop | None) -> l
     here: object = attempt
     body = attempt.body.runner_here
     return [
-        task for task in asyncio.all_tasks(loop) if task is not body and context_of(task).get(place) == here
+        task for task in asyncio.all_tasks(loop) if task is not body and task.get_context().get(place) == here
     ]
 
 
@@ -171,7 +170,7 @@ def _active_calls(attempt: Attempt) -> Iterator[Future[None]]:
         yield other.over()
 
 
-async def signals_last(operation: Coroutine[object, object, T]) -> T:
+async def signals_last[T](operation: Coroutine[object, object, T]) -> T:
     """Await an operation that isn't an effect. Delay any control signal until active effects finish."""
     try:
         return await operation
@@ -312,7 +311,7 @@ def defer(cancelled: asyncio.CancelledError) -> None:
     task = asyncio.current_task()
     assert task is not None  # noqa: S101 - it was cancelled
     _deferred.set((task, task.cancelling()))
-    task.get_loop().call_soon(_cancel_again, task, *cancelled.args[:1], context=context_of(task))
+    task.get_loop().call_soon(_cancel_again, task, *cancelled.args[:1], context=task.get_context())
 
 
 def _cancel_again(task: asyncio.Task[Any], message: object = None) -> None:

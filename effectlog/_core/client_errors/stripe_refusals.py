@@ -6,7 +6,7 @@ A refusal speaks only for its own request. If another write may have been applie
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from msgspec import Struct
 
@@ -23,7 +23,7 @@ _REFUSALS: Final = {
 _NOT_PROCESSED: Final = (None, 403, 429)
 """No connection, a missing permission, and a rate limit or lock timeout."""
 _CLASSES: Final = _REFUSALS | {403: "stripe.PermissionError", 429: "stripe.RateLimitError"}
-StripeVerdict: TypeAlias = Literal["declined", "refused"]
+type StripeVerdict = Literal["declined", "refused"]
 
 
 class Sent(Struct):

@@ -6,7 +6,7 @@ import inspect
 import typing
 from collections.abc import Callable, Coroutine
 from datetime import timedelta
-from typing import Any, Literal, ParamSpec, TypeVar, overload
+from typing import Any, Literal, overload
 
 from msgspec.structs import replace
 
@@ -38,11 +38,8 @@ from effectlog.clock import Duration
 from effectlog.codec import return_annotation
 from effectlog.errors import ConfigurationError
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
 _TOP_PRIORITY = 100
-_Awaited: typing.TypeAlias = Coroutine[typing.Never, object, R]
+type _Awaited[R] = Coroutine[typing.Never, object, R]
 """The return type of an async task's call, assignable to any coroutine type with the same result.
 
 With ``Any`` as the type arguments, mypy could not choose between the two overloads of ``Task.__get__``.
@@ -50,9 +47,9 @@ With ``Any`` as the type arguments, mypy could not choose between the two overlo
 
 
 @overload
-def durable_task(function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, R, _Awaited[R]]: ...
+def durable_task[**P, R](function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, R, _Awaited[R]]: ...
 @overload
-def durable_task(function: Callable[P, R], /) -> Task[P, R, R]: ...
+def durable_task[**P, R](function: Callable[P, R], /) -> Task[P, R, R]: ...
 @overload
 def durable_task(
     *,
@@ -158,9 +155,11 @@ def durable_task(function: Any = None, /, **options: Any) -> Any:
 
 class _Decorator(typing.Protocol):
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, R, _Awaited[R]]: ...
+    def __call__[**P, R](
+        self, function: Callable[P, Coroutine[Any, Any, R]], /
+    ) -> Task[P, R, _Awaited[R]]: ...
     @overload
-    def __call__(self, function: Callable[P, R], /) -> Task[P, R, R]: ...
+    def __call__[**P, R](self, function: Callable[P, R], /) -> Task[P, R, R]: ...
 
 
 def _declare(function: Any, **options: Any) -> Task[Any, Any, Any]:

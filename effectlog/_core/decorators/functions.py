@@ -235,29 +235,8 @@ else:
     _Wrapper = wrapt.FunctionWrapper
 
 
-class _WrappedHints(dict[str, Any]):
-    """A wrapper class's ``__annotations__``: empty for the class, and the function's for an instance.
-
-    Before 3.14, Python stores an empty dict in a class without annotations as soon as anyone asks for them,
-    as ``inspect.getmembers`` does. That dict would hide the type hints of every wrapped function.
-    """
-
-    def __get__(self, wrapper: Any, _owner: object = None) -> Any:
-        return self if wrapper is None else wrapper.__wrapped__.__annotations__
-
-    def __set__(self, wrapper: Any, hints: dict[str, Any]) -> None:
-        wrapper.__wrapped__.__annotations__ = hints
-
-    def __delete__(self, wrapper: Any) -> None:
-        del wrapper.__wrapped__.__annotations__
-
-
 class BoundFunctionWrapper(_BoundWrapper):
     """A wrapped function that was accessed through its class or an instance."""
-
-    def __init_subclass__(cls, **options: Any) -> None:
-        super().__init_subclass__(**options)
-        cls.__annotations__ = _WrappedHints()
 
     def __repr__(self) -> str:
         bound_to = getattr(self.__wrapped__, "__self__", None)
@@ -288,18 +267,11 @@ class BoundFunctionWrapper(_BoundWrapper):
         return self._self_parent.__get__(twin, type(twin))
 
 
-BoundFunctionWrapper.__annotations__ = _WrappedHints()
-
-
 class FunctionWrapper(_Wrapper):
     """A wrapper that intercepts calls and otherwise behaves like the wrapped function."""
 
     if not TYPE_CHECKING:
         __bound_function_wrapper__ = BoundFunctionWrapper
-
-    def __init_subclass__(cls, **options: Any) -> None:
-        super().__init_subclass__(**options)
-        cls.__annotations__ = _WrappedHints()
 
     def __repr__(self) -> str:
         return f"<{self._self_described()}>"

@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stop import NoCodec
@@ -15,7 +15,6 @@ from effectlog._core.effects.sync_or_async import Operation
 from effectlog.codec import Codec, JsonCodec
 from effectlog.errors import CodecUnavailable, WithoutCodec
 
-T = TypeVar("T")
 UNAVAILABLE = (WithoutCodec, CodecUnavailable)
 
 
@@ -39,7 +38,7 @@ class _Guarded:
     def decode(self, *args: Any, **named: Any) -> Any:
         return self._call(self.codec.decode, *args, **named)
 
-    def _call(self, method: Callable[..., T], *args: Any, **named: Any) -> T:
+    def _call[T](self, method: Callable[..., T], *args: Any, **named: Any) -> T:
         try:
             return method(*args, **named)
         except CodecUnavailable as error:
@@ -48,7 +47,7 @@ class _Guarded:
             raise
 
 
-async def patiently(attempt: Attempt, key: str, encode: Callable[[], T]) -> T:
+async def patiently[T](attempt: Attempt, key: str, encode: Callable[[], T]) -> T:
     """Encode a request's outcome, which exists only in this process. Wait one lease period for the codec."""
     began = time.monotonic()
     while True:

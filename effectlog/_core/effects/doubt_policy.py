@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -55,7 +54,7 @@ class Hold(Struct, frozen=True):
     reason: str
 
 
-Decision: TypeAlias = Resend | DecideLater | Withhold | LookUp | Hold
+type Decision = Resend | DecideLater | Withhold | LookUp | Hold
 
 
 def age(first: RequestClock, clock: Clock) -> float:

@@ -4,22 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TypeVar
 
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.concurrent_work import release_for_replay
 from effectlog._core.effects.sync_or_async import Operation
 from effectlog.codec.orm_rows import load, off_loop, rows_in
 
-T = TypeVar("T")
 
-
-async def loaded(attempt: Attempt, value: T) -> T:
+async def loaded[T](attempt: Attempt, value: T) -> T:
     """Return the value, as one of a call's steps. Only a value with rows takes an operation."""
     return await Loaded(attempt, value) if rows_in(value) else value
 
 
-class Loaded(Operation[T]):
+class Loaded[T](Operation[T]):
     """Return the value once its rows are loaded.
 
     A failed query is left to the row's first use. Here the caller would take it for the effect's failure.

@@ -13,7 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from itertools import compress, starmap
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 from weakref import WeakSet
 
 from msgspec import Struct, field
@@ -44,7 +44,7 @@ STUCK = 0.25
 # --- Delivering results -------------------------------------------------------------------------------------
 
 
-Resolve: TypeAlias = "Callable[[Any, BaseException | None], Iterable[asyncio.Future[Any]] | None]"
+type Resolve = Callable[[Any, BaseException | None], Iterable[asyncio.Future[Any]] | None]
 """Receives a result or an error. It may return futures to wake, so that their loop wakes only once."""
 
 
@@ -58,7 +58,7 @@ class Recipient(Struct, eq=False, kw_only=True):
 
 Delivery = tuple[Recipient, object, BaseException | None]
 """A recipient with its result, or with the error to raise instead."""
-_Wake: TypeAlias = "tuple[asyncio.Future[Any], object, BaseException | None]"
+type _Wake = tuple[asyncio.Future[Any], object, BaseException | None]
 
 # Prevents double delivery: a slow store may return an outcome just as the entry times out.
 _delivering = threading.Lock()
@@ -292,7 +292,7 @@ class Batches:
         self.commits += 1
         if self.outage.failing_since:
             self.outage.answered("write")
-        if any(map(_is_news, commands, outcomes)):
+        if any(map(_is_news, commands, outcomes, strict=False)):
             self.report_ends(commands, outcomes)
             rest = _without_claimed(commands, outcomes)
             self._news = self._news or any(starmap(_is_news, rest))

@@ -7,14 +7,11 @@ import logging
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from typing import ParamSpec, TypeVar
 
 from effectlog._base.printable import counted
 from effectlog.errors import StoreClosed, StoreError, StoreTrouble
 from effectlog.store.protocol import Store, TellsWhoWrites
 
-P = ParamSpec("P")
-T = TypeVar("T")
 logger = logging.getLogger("effectlog")
 
 
@@ -88,13 +85,15 @@ class Outage:
             why,
         )
 
-    async def tracked(self, read: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def tracked[**P, T](self, read: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a read that must reach the store, and note its success. Failures are noted elsewhere."""
         answer = await read(*args, **kwargs)
         self.answered("read")
         return answer
 
-    async def tracked_quick(self, read: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def tracked_quick[**P, T](
+        self, read: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         """Like ``tracked``, but count a slow read as an outage: a store may keep reconnecting silently."""
         silent = asyncio.get_running_loop().call_later(SILENT_AFTER, self._is_silent, time.monotonic())
         try:

@@ -11,20 +11,18 @@ import contextvars
 from collections.abc import Callable
 from concurrent.futures import Future
 from queue import Empty, SimpleQueue
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from effectlog._core.attempt.body import complete_threadsafe, running_loop
 from effectlog.codec import orm_rows
 
-T = TypeVar("T")
-R = TypeVar("R")
 _Job = tuple[Callable[[], Any], asyncio.Future[Any]]
 
 SIGNAL_CHECK = 0.25
 """The longest wait in seconds. Python handles a signal that arrives just before a wait only after it."""
 
 
-class BlockedCaller(Generic[R]):
+class BlockedCaller[R]:
     """A thread that executes functions until its coroutine has ended.
 
     Ctrl-C inside a method of a ``concurrent.futures.Future`` can leave its lock held, which would block the
@@ -59,7 +57,7 @@ class BlockedCaller(Generic[R]):
             with contextlib.suppress(Empty):
                 return self._jobs.get(timeout=SIGNAL_CHECK)
 
-    async def call(self, function: Callable[[], T]) -> T:
+    async def call[T](self, function: Callable[[], T]) -> T:
         done, context = asyncio.get_running_loop().create_future(), contextvars.copy_context()
         self._jobs.put((lambda: context.run(function), done))
         if isinstance(result := await done, _Raised):
@@ -78,7 +76,7 @@ blocked: dict[asyncio.Task[Any] | None, BlockedCaller[Any]] = {}
 """The caller that waits for each asyncio task of ``log.sync``."""
 
 
-async def on_callers_thread(function: Callable[[], T], *, queries: bool = False) -> T:
+async def on_callers_thread[T](function: Callable[[], T], *, queries: bool = False) -> T:
     """Call the function where the caller's own code runs. One that ``queries`` never runs on a loop."""
     if running_loop() is None:
         return function()

@@ -149,7 +149,7 @@ def effect_record(
 def _contract_name(stored: str) -> str:
     try:
         return str(json.loads(stored)["name"])
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return stored
 
 
@@ -242,7 +242,7 @@ def _stored_fields(value: Unreadable) -> Any:
     """Return the stored fields of a value whose class this process can't load."""
     try:
         return _untagged(json.loads(value.stored))
-    except (ValueError, TypeError, RecursionError):  # The built-in codec did not write this value.
+    except ValueError, TypeError, RecursionError:  # The built-in codec did not write this value.
         return {"unreadable": value.reason, "stored": value.stored}
 
 

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine, Sequence
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 from effectlog._base.model import Applied, NotApplied, RunState
 from effectlog._base.validation import is_storable
@@ -25,10 +25,6 @@ from effectlog._core.runs.send import not_found, signal_command, state_after
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
 from effectlog.store.protocol import Concurrent, JoinsTransactions
-
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
 
 
 @shown_in("effectlog")
@@ -50,7 +46,7 @@ class Within:
         self._enqueuer = enqueuer
         self._transaction = transaction
 
-    async def enqueue(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+    async def enqueue[**P, R](self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Like ``EffectLog.enqueue``, but the run is durable only once the caller's transaction commits.
 
         Raises ConfigurationError if the connection is to another database or has no open transaction. After a
@@ -154,7 +150,7 @@ class Within:
     async def _commit(self, attempt: RunningAttempt, command: c.Command) -> None:
         await self._engine.commit(command, until=attempt.lease.until, chain=attempt.chain)
 
-    async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def read[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Read from the store on behalf of ``enqueue`` and ``emit``."""
         return await self._engine.read(coroutine)
 
@@ -169,7 +165,7 @@ class BlockingWithin(Within):
         first = await self._wait_for_earlier_records(attempt, commands)
         return self._store.apply_within_sync(self._transaction, (*first, *commands))[len(first) :]
 
-    async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def read[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return self._engine.call(coroutine).result()
 
     async def _commit(self, attempt: RunningAttempt, command: c.Command) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any, TypeAlias
+from typing import Any
 from urllib.parse import urlsplit
 
 from effectlog._base.model import EffectState, MarkKind
@@ -12,7 +12,7 @@ from effectlog._core.decorators.spec import EffectCall
 from effectlog._core.telemetry.settings import ObservedAttempt, settings
 from effectlog.store.rows import AttemptRow, EffectRow, StoredRun
 
-Attributes: TypeAlias = dict[str, str | int | bool]
+type Attributes = dict[str, str | int | bool]
 
 
 def message(operation: str, kind: str, destination: str, store: str) -> Attributes:

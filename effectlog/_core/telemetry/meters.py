@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import lru_cache
-from typing import TypeAlias, cast
+from typing import cast
 
 from opentelemetry.metrics import CallbackOptions, Counter, Histogram, MeterProvider, Observation
 
@@ -17,8 +17,8 @@ from effectlog._core.telemetry.settings import NAME, SCHEMA, Counts, meter_provi
 from effectlog.store import commands as c
 from effectlog.store.rows import RunRow
 
-Values: TypeAlias = Iterator[tuple[float, dict[str, str]]]
-Gauge: TypeAlias = Callable[[OpenStore, float], Values]
+type Values = Iterator[tuple[float, dict[str, str]]]
+type Gauge = Callable[[OpenStore, float], Values]
 """A function that yields a gauge's values and attributes. It may reuse a read ``fresh`` seconds old."""
 
 # --- Gauges -------------------------------------------------------------------------------------------------

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -20,10 +20,7 @@ from effectlog.store.rows import MarkRow
 from effectlog.store.rules.approvals import is_open
 from effectlog.store.rules.rate_limits import is_down
 
-T = TypeVar("T")
-
-
-Call: TypeAlias = Callable[[Coroutine[Any, Any, Any]], "Future[Any]"]
+type Call = Callable[[Coroutine[Any, Any, Any]], "Future[Any]"]
 """A function that schedules a coroutine on the engine's event loop."""
 
 PATIENCE = 2.0
@@ -88,7 +85,7 @@ class OpenStore:
     def failing(self, fresh: float) -> dict[str, Failing] | None:
         return self._result_of(self._failing, fresh)
 
-    def _result_of(self, wanted: SharedRead[T], fresh: float) -> T | None:
+    def _result_of[T](self, wanted: SharedRead[T], fresh: float) -> T | None:
         # Start all reads together, so that a hanging store costs only one timeout.
         for read in (self._backlog, self._parked, self._questions, self._pauses, self._failing):
             read.latest(_kept_for(read, fresh))
@@ -134,7 +131,7 @@ def _can_be_answered(asked: MarkRow, now: float) -> bool:
     return False
 
 
-class SharedRead(Generic[T]):
+class SharedRead[T]:
     """A cached read that threads share, so that a slow or unavailable store has only one query at a time."""
 
     def __init__(self, read: Callable[[], Future[T]]) -> None:
@@ -167,7 +164,7 @@ class SharedRead(Generic[T]):
             self.took = self.answered_at - self.began_at
 
 
-def _begun(read: Callable[[], Future[T]]) -> Future[T]:
+def _begun[T](read: Callable[[], Future[T]]) -> Future[T]:
     try:
         return read()
     except EffectLogError as error:  # The log is closed.

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, Self
 
 from effectlog._base import user_warnings
 from effectlog._base.user_warnings import is_first_in_process
@@ -27,9 +27,6 @@ if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider
 
 
-P = ParamSpec("P")
-R = TypeVar("R")
-D = TypeVar("D")
 logger = logging.getLogger("effectlog")
 
 # --- Settings and providers ---------------------------------------------------------------------------------
@@ -263,7 +260,7 @@ SILENT = Observer()
 # --- Containing telemetry errors ----------------------------------------------------------------------------
 
 
-def harmless(instead: D) -> Callable[[Callable[P, R]], Callable[P, R | D]]:
+def harmless[D, **P, R](instead: D) -> Callable[[Callable[P, R]], Callable[P, R | D]]:
     """Decorate a function to return ``instead`` if it raises. Each error type is logged once."""
 
     def decorate(function: Callable[P, R]) -> Callable[P, R | D]:

@@ -441,7 +441,6 @@ def _runs_of(outcomes: Sequence[c.Outcome]) -> Sequence[StoredRun]:
 
 
 async def is_set_within(event: asyncio.Event, seconds: float) -> bool:
-    # Avoid ``wait_for``: up to Python 3.11, it swallows a cancellation that coincides with the result.
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(seconds):
             return await event.wait()

@@ -90,7 +90,7 @@ def _pidfd(pid: int) -> int | None:
         import ctypes  # noqa: PLC0415 - only a worker with neighbours needs it
 
         descriptor: int = ctypes.CDLL(None).syscall(*map(ctypes.c_long, (_PIDFD_OPEN, pid, 0)))
-    except (ImportError, OSError):
+    except ImportError, OSError:
         return None
     return descriptor if descriptor >= 0 else None
 
@@ -141,7 +141,7 @@ def _has_live_thread(pid: int) -> bool:
     """Whether any thread still runs. A process looks like a zombie as soon as its main thread exits."""
     try:
         stats = [_stat(thread / "stat") for thread in Path(f"/proc/{pid}/task").iterdir()]
-    except (FileNotFoundError, ProcessLookupError, PermissionError):  # Its parent may have just reaped it.
+    except FileNotFoundError, ProcessLookupError, PermissionError:  # Its parent may have just reaped it.
         return False
     return any(fields is not None and fields[0] not in _OVER for fields in stats)
 

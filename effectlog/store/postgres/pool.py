@@ -168,7 +168,7 @@ class Pool:
             return
         try:
             await asyncio.wait_for(pool.close(), CONNECT_TIMEOUT)
-        except (TimeoutError, OSError, asyncpg.InterfaceError):
+        except TimeoutError, OSError, asyncpg.InterfaceError:
             pool.terminate()
 
     @contextlib.asynccontextmanager

@@ -14,12 +14,10 @@ import logging
 import random
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from effectlog.store.postgres.connection import IDLE_LIFETIME, Connection, abandon, time_limit
 from effectlog.store.postgres.driver_errors import is_lost
 
-T = TypeVar("T")
 logger = logging.getLogger("effectlog")
 
 PING = 1.0
@@ -96,7 +94,7 @@ class Session:
             await asyncio.wait({task})
         self._drop_connection()
 
-    async def run(self, use: Callable[[Connection], Awaitable[T]], *, limit: float = PING * 2) -> T:
+    async def run[T](self, use: Callable[[Connection], Awaitable[T]], *, limit: float = PING * 2) -> T:
         """Run a short operation on the connection. Raise ConnectionError if the session is down."""
         async with self._using:
             connection = self._connection

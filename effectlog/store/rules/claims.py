@@ -7,7 +7,7 @@ candidates: ``claim`` checks each run again once its row is locked.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 
 from effectlog.store import commands as c
 from effectlog.store.working_set import WorkingSet
@@ -48,14 +48,13 @@ class FindDueKeyed(NamedTuple):
     suspects: bool
 
 
-Question: TypeAlias = "CountRunning | BusyKey | FindDue | FindDueKeyed"
-Row: TypeAlias = "Sequence[Any]"
+type Question = CountRunning | BusyKey | FindDue | FindDueKeyed
+type Row = Sequence[Any]
 """A candidate is (run id, due_at, seq, crashes)."""
-T = TypeVar("T")
 
 MOST_RECORDS = 10_000
 """The most effects that one claim reads. A hundred long journals would delay heartbeats for seconds."""
-Search: TypeAlias = "Generator[Question, Sequence[Row], T]"
+type Search[T] = Generator[Question, Sequence[Row], T]
 
 
 def limited_names(commands: Iterable[c.Command]) -> set[str]:
@@ -87,7 +86,7 @@ def candidates(command: c.Claim) -> Search[list[str]]:
     return by_priority(command, by_key)
 
 
-def by_priority(
+def by_priority[T](
     command: c.Claim, by_key: Callable[[c.TaskLimit, int], Generator[T, Sequence[Row], list[Row]]]
 ) -> Generator[Question | T, Sequence[Row], list[str]]:
     """Fill the claim from the highest priority down. ``by_key`` finds so many runs of a task with keys."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Generator, Sequence
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -71,9 +71,8 @@ class FindOfKeys(NamedTuple):
     keys: list[str]
 
 
-Question: TypeAlias = "claims.Question | FindFree | WalkKeys | FindOfKeys"
-T = TypeVar("T")
-Search: TypeAlias = "Generator[Question, Sequence[Row], T]"
+type Question = claims.Question | FindFree | WalkKeys | FindOfKeys
+type Search[T] = Generator[Question, Sequence[Row], T]
 
 
 def candidates(command: c.Claim, clock: WorkingSet) -> Search[tuple[list[str], dict[str, c.KeyCursor]]]:

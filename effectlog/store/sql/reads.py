@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from itertools import groupby
 from operator import add, itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -39,8 +39,6 @@ from effectlog.store.sql.row_mapping import limit_from, schedule_from, task_from
 from effectlog.store.sql.statements import Fetch, count_runs, find_runs
 from effectlog.store.working_set import KeyRow, MarkId
 
-T = TypeVar("T")
-R = TypeVar("R", "StoredRun", "StoredSummary")
 _WHOLE = ("load_runs", "load_payloads", "load_attempts", "load_journal", "load_marks")
 _BARE = ("load_runs", "load_payloads_bare", "load_attempts", "load_journal_bare", "load_marks_bare")
 
@@ -68,7 +66,7 @@ class SqlReads:
         """Run a single named statement. ``Fetch`` describes the parameters."""
         raise NotImplementedError
 
-    async def _snapshot(self, read: Callable[[Fetch], Awaitable[T]]) -> T:
+    async def _snapshot[T](self, read: Callable[[Fetch], Awaitable[T]]) -> T:
         """Run ``read`` in one consistent snapshot. It may be repeated, and must await only its ``Fetch``."""
         raise NotImplementedError
 
@@ -336,7 +334,7 @@ async def _load_summaries(fetch: Fetch, run_ids: list[str]) -> list[StoredSummar
     return await _with_awaited(fetch, row_mapping.summaries(run_ids, rows, unsettled))
 
 
-async def _with_awaited(fetch: Fetch, runs: list[R]) -> list[R]:
+async def _with_awaited[R: (StoredRun, StoredSummary)](fetch: Fetch, runs: list[R]) -> list[R]:
     """Set ``awaited`` for the runs that await other runs. Usually there are none, which saves a query."""
     waiting = {run.row.id: run for run in runs if run.row.waiting and run.row.waiting.kind is MarkKind.RESULT}
     if waiting:

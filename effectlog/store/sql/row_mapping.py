@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, wraps
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -43,8 +43,6 @@ from effectlog.store.rows import (
 from effectlog.store.rules.approvals import check_mark
 from effectlog.store.working_set import IdempotencyKey, KeyRow, MarkId
 
-T = TypeVar("T")
-
 # --- Rows and columns ---------------------------------------------------------------------------------------
 # A stored value that no effectlog version could have written raises a StoreError that names the run.
 
@@ -67,7 +65,7 @@ def _text(value: object) -> str:
     return _encode(value).decode()
 
 
-def _reading(what: str) -> Callable[[Callable[[Sequence[Any]], T]], Callable[[Sequence[Any]], T]]:
+def _reading[T](what: str) -> Callable[[Callable[[Sequence[Any]], T]], Callable[[Sequence[Any]], T]]:
     """Turn a row's decoding errors into a StoreError that names the run id in the first column."""
 
     def decorate(read: Callable[[Sequence[Any]], T]) -> Callable[[Sequence[Any]], T]:
@@ -83,7 +81,7 @@ def _reading(what: str) -> Callable[[Callable[[Sequence[Any]], T]], Callable[[Se
     return decorate
 
 
-def readable(read: Callable[[Sequence[Any]], T], rows: Iterable[Sequence[Any]]) -> Iterator[T]:
+def readable[T](read: Callable[[Sequence[Any]], T], rows: Iterable[Sequence[Any]]) -> Iterator[T]:
     """Yield only the readable rows, so that one damaged row doesn't fail an operation on many runs."""
     for row in rows:
         with suppress(StoreError):
@@ -563,7 +561,7 @@ def _add_history(
             _keep(found[row[0]], found[row[0]].marks, mark_from, row)
 
 
-def _keep(
+def _keep[T](
     run: StoredRun | StoredSummary, kept: list[T], read: Callable[[Sequence[Any]], T], row: Sequence[Any]
 ) -> None:
     try:

@@ -11,14 +11,12 @@ import sqlite3
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from effectlog.errors import ConfigurationError, StoreRefused
 from effectlog.store.sql.statements import in_use, is_early, missing_migrations, statements
 from effectlog.store.sqlite.file_guard import HAS_OFD_LOCKS, FileGuard, guard_of
 from effectlog.store.sqlite.liveness import has_live_owner
-
-T = TypeVar("T")
 
 # --- Network file systems -----------------------------------------------------------------------------------
 
@@ -206,7 +204,7 @@ def _wait_for(connection: sqlite3.Connection, statement: str) -> list[Any]:
     return when_unlocked(max(wait_ms / 1000, 30.0), connection.execute, statement).fetchall()
 
 
-def when_unlocked(seconds: float, function: Callable[..., T], *args: Any) -> T:
+def when_unlocked[T](seconds: float, function: Callable[..., T], *args: Any) -> T:
     """Call the function, and call it again for up to ``seconds`` while it finds the file locked."""
     deadline, pause = time.monotonic() + seconds, 0.002
     while True:

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from itertools import chain
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from effectlog._base.model import RunState
 from effectlog.clock import WALL_CLOCK, Clock
@@ -36,8 +36,6 @@ from effectlog.store.sql.transaction import SqlBatch
 from effectlog.store.sqlite.connection import UNSTORABLE, translated
 from effectlog.store.sqlite.file_guard import FileGuard
 from effectlog.store.working_set import RowsNeeded, WorkingSet
-
-T = TypeVar("T")
 
 SQL = statements("sqlite")
 _CLOCKS_DIFFER = 1.0
@@ -100,8 +98,7 @@ class Batch(SqlBatch):
         for size in _CHUNKS:
             while len(rows) - at >= size:
                 values = tuple(chain.from_iterable(rows[at : at + size]))
-                query, arranged = _for_rows(SQL[statement], size)
-                self._connection.execute(query, arranged(values))
+                self._connection.execute(_for_rows(SQL[statement], size), values)
                 at += size
 
     async def write_pending(self, statement: str, rows: Sequence[Any]) -> None:
@@ -215,7 +212,7 @@ def _bound(value: Any) -> Any:
     return json.dumps(value) if isinstance(value, list) else value
 
 
-def read_on(connection: sqlite3.Connection, read: Callable[..., Awaitable[T]], *args: Any) -> T:
+def read_on[T](connection: sqlite3.Connection, read: Callable[..., Awaitable[T]], *args: Any) -> T:
     """Return the result of ``read(fetch, *args)``, with a ``Fetch`` that uses this connection."""
 
     async def fetch(statement: str, *values: Any, **named: Any) -> list[Any]:
@@ -228,14 +225,12 @@ def read_on(connection: sqlite3.Connection, read: Callable[..., Awaitable[T]], *
 
 
 @cache
-def _for_rows(statement: str, rows: int) -> tuple[str, Callable[[Columns], Columns]]:
-    """Return the SQL for this many rows, and a function that puts their values in its parameters' order."""
+def _for_rows(statement: str, rows: int) -> str:
+    """Return the SQL for this many rows."""
     if rows == 1 and _JOINED.search(statement):
         # A join makes SQLite build temporary tables, which cost more than updating the row.
-        # Numbered parameters would keep the order, but they warn in Python 3.12.0 to 3.12.3.
-        order = [int(number) - 1 for number in _NEW_COLUMN.findall(statement)]
-        return _NEW_COLUMN.sub("?", _JOINED.sub("", statement)), lambda row: tuple(row[at] for at in order)
-    return _ROW.sub(lambda row: "VALUES " + ", ".join([row[1]] * rows), statement, count=1), tuple
+        return _NEW_COLUMN.sub(r"?\1", _JOINED.sub("", statement))
+    return _ROW.sub(lambda row: "VALUES " + ", ".join([row[1]] * rows), statement, count=1)
 
 
 @contextlib.contextmanager
@@ -369,7 +364,7 @@ def _check_joinable(connection: sqlite3.Connection, path: str) -> None:
     connection.execute("BEGIN IMMEDIATE")
 
 
-async def on_its_thread(connection: Any, function: Callable[..., T], *args: Any) -> T:
+async def on_its_thread[T](connection: Any, function: Callable[..., T], *args: Any) -> T:
     """Call ``function`` on an aiosqlite connection's thread, passing the underlying sqlite3 connection.
 
     aiosqlite has no public way to run a function, but it calls a cursor's row factory on its thread. The

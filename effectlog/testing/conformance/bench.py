@@ -6,7 +6,7 @@ import asyncio
 import uuid
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from effectlog._base.model import AttemptOutcome, Policy, RunState
 from effectlog.errors import StoreError, StoreTrouble
@@ -14,8 +14,7 @@ from effectlog.store import commands as c
 from effectlog.store.protocol import Store
 from effectlog.store.rows import EffectRow, NewRun, RequestClock, RunRow, StoredRun
 
-T = TypeVar("T")
-_Check: TypeAlias = "Callable[[Bench], Awaitable[None]]"
+type _Check = Callable[[Bench], Awaitable[None]]
 
 LEASE = 60.0
 """A lease duration, in seconds, that is long enough not to expire during a check."""
@@ -75,7 +74,7 @@ def expect_refused(outcome: c.Outcome, *reasons: c.Refusal) -> c.Refused:
     return outcome
 
 
-def accepted(outcome: c.Outcome, kind: type[T]) -> T:
+def accepted[T](outcome: c.Outcome, kind: type[T]) -> T:
     """Return the outcome if it is an instance of ``kind``; otherwise raise GuaranteeBroken."""
     if not isinstance(outcome, kind):
         raise GuaranteeBroken(f"expected a {kind.__name__}, got {outcome!r}")

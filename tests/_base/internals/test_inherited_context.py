@@ -7,12 +7,7 @@ import json
 import subprocess
 import sys
 
-import pytest
 from support import APPS, ROOT
-
-inherits = pytest.mark.skipif(
-    sys.version_info < (3, 14), reason="threads can inherit a context since Python 3.14"
-)
 
 
 def seen_by(scene: str) -> object:
@@ -20,7 +15,6 @@ def seen_by(scene: str) -> object:
     return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=60).stdout)
 
 
-@inherits
 def test_each_order_is_charged_through_a_shared_pool_and_told_to_bind() -> None:
     assert seen_by("shared_pool") == {
         "results": ["ch_A", "ch_B", "ch_C"],
@@ -30,12 +24,10 @@ def test_each_order_is_charged_through_a_shared_pool_and_told_to_bind() -> None:
     }
 
 
-@inherits
 def test_a_pool_that_an_effect_started_keeps_no_operation_id() -> None:
     assert seen_by("pool_of_an_effect") == "none"
 
 
-@inherits
 def test_only_a_context_that_is_handed_over_has_the_attempt() -> None:
     assert seen_by("ways") == {
         "a bare thread": False,

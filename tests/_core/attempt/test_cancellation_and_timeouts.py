@@ -446,7 +446,6 @@ async def test_an_undo_that_is_cancelled_before_it_begins_is_not_warned_of(
 async def test_an_error_that_replaces_an_interruption_is_not_logged_by_asyncio(
     log: EffectLog, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Up to Python 3.11, a cancelled ``wait_for`` drops what its task raises."""
     sent = asyncio.Event()
 
     @effect(key="resets")

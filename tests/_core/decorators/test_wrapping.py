@@ -153,7 +153,7 @@ async def async_task() -> None: ...
 def sync_task() -> None: ...
 
 
-@pytest.mark.filterwarnings("ignore:'asyncio.iscoroutinefunction' is deprecated")  # From Python 3.14 on.
+@pytest.mark.filterwarnings("ignore:'asyncio.iscoroutinefunction' is deprecated")
 @pytest.mark.parametrize("tells", [inspect.iscoroutinefunction, asyncio.iscoroutinefunction])
 def test_coroutine_functions_look_like_ones(tells: Any) -> None:
     assert tells(async_effect)

@@ -121,7 +121,7 @@ async def awaited() -> None:
     pass
 
 
-@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # Of backoff, on Python 3.14.
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # Of backoff.
 @pytest.mark.parametrize("function", [plain, awaited])
 @pytest.mark.parametrize("library", RETRIES)
 @pytest.mark.parametrize("options", OPTIONS)

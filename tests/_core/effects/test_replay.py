@@ -210,7 +210,7 @@ async def test_a_final_error_uncaught_ends_the_run_at_once(log: EffectLog) -> No
 
 
 class NeedsArguments(Exception):
-    def __new__(cls, code: int, text: str) -> "NeedsArguments":
+    def __new__(cls, code: int, text: str) -> NeedsArguments:
         return super().__new__(cls)
 
     def __init__(self, code: int, text: str) -> None:
@@ -219,7 +219,7 @@ class NeedsArguments(Exception):
 
 
 class NeedsArgumentsToo(OSError):
-    def __new__(cls, code: int, text: str, path: str) -> "NeedsArgumentsToo":
+    def __new__(cls, code: int, text: str, path: str) -> NeedsArgumentsToo:
         return super().__new__(cls, code, text, path)
 
 

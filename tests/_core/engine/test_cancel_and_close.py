@@ -248,7 +248,7 @@ async def cancelled_at(number: int, call: Coroutine[Any, Any, Any], *, again: bo
     awaits = 0
 
     @types.coroutine
-    def counted() -> Generator[Any, None, None]:
+    def counted() -> Generator[Any]:
         nonlocal awaits
         error = None
         with contextlib.suppress(StopIteration, asyncio.CancelledError):

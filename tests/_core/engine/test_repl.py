@@ -86,7 +86,7 @@ log
 
 
 def test_a_real_session(tmp_path: Path) -> None:
-    # Python 3.14 reads no statement of several lines from a pipe.
+    # Python reads no statement of several lines from a pipe.
     (tmp_path / "shop.py").write_text(SHOP)
     done = subprocess.run(
         [sys.executable, "-q", "-m", "asyncio"],

@@ -3,7 +3,6 @@
 import asyncio
 import contextvars
 import math
-import sys
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -204,7 +203,6 @@ async def test_an_enqueue_whose_outcome_is_unknown_is_not_applied_again(log: Eff
             await log.enqueue(short, 1)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks came with Python 3.12")
 async def test_an_eager_body_s_enqueue_keeps_the_worker_s_concurrency(log: EffectLog) -> None:
     @durable_task(name="enqueues at once")
     async def parent() -> int:

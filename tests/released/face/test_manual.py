@@ -38,7 +38,7 @@ def record(name: str) -> dict[str, Any]:
 def find(path: str) -> Any:
     try:
         return pkgutil.resolve_name(path)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return None
 
 
@@ -71,7 +71,7 @@ def has_member(cls: type, name: str) -> bool:
     """An attribute may be only declared, or set by a method."""
     ours = [base for base in cls.__mro__ if base.__module__.startswith("effectlog")]
     methods = [one for base in ours for one in vars(base).values() if inspect.isfunction(one)]
-    declared = any(name in vars(base).get("__annotations__", ()) for base in ours)
+    declared = any(name in inspect.get_annotations(base) for base in ours)
     return hasattr(cls, name) or declared or any(name in one.__code__.co_names for one in methods)
 
 

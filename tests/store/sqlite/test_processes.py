@@ -19,7 +19,7 @@ from effectlog.store.sqlite import SqliteStore
 FORKING = """
 import warnings
 
-warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)  # From Python 3.12 on.
+warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
 
 async def child(store):
     for use in (store.apply([]), store.get("x"), store.changed()):

@@ -70,5 +70,4 @@ def _without_proc(event, arguments):
 subprocess.check_output = _with_sysctl
 socket.getfqdn = _slow_name
 sys.addaudithook(_without_proc)
-if hasattr(sqlite3, "SQLITE_DBCONFIG_DEFENSIVE"):  # Since Python 3.12.
-    sqlite3.connect = _defensive
+sqlite3.connect = _defensive

@@ -86,7 +86,7 @@ def many_logs_in_threads(path: Path) -> None:
 
 def a_forked_child(path: Path) -> None:
     with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)  # From 3.12 on: this process has threads.
+        warnings.simplefilter("ignore", DeprecationWarning)  # This process has threads.
         pid = os.fork()
     if pid == 0:
         path.read_bytes()

@@ -26,7 +26,7 @@ from effectlog import EffectLog, Retry, current_attempt, current_log, durable_ta
 from effectlog._core.engine import store_outage
 from effectlog.store.sqlite import file_guard
 
-# Since Python 3.13. Leaving one open is the mistake that these tests make on purpose.
+# Leaving one open is the mistake that these tests make on purpose.
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
 
 FEW = 1.2

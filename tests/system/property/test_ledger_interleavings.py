@@ -3,7 +3,6 @@ a doubt."""
 
 from __future__ import annotations
 
-import gc
 import random
 
 import pytest
@@ -14,9 +13,6 @@ TestSearch = Interleavings.TestCase
 TestSearch.settings = settings(
     max_examples=25, stateful_step_count=25, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
-# Hypothesis parses the machine's source. Python 3.11's parser fails if a collection interrupts it, and logs
-# the error of an earlier test's forgotten asyncio task.
-TestSearch.setUp = lambda _: gc.collect()
 
 
 def possible(machine: Interleavings, move: str) -> bool:

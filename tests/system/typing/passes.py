@@ -4,7 +4,7 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from enum import StrEnum
-from typing import Any, LiteralString, TypedDict, TypeVar, assert_type
+from typing import Any, LiteralString, TypedDict, assert_type
 
 from effectlog import (
     Destination,
@@ -67,7 +67,7 @@ class Shop:
 
     @effect(key="made:{item}")
     @classmethod
-    def make(cls, item: str) -> "Shop":
+    def make(cls, item: str) -> Shop:
         return cls()
 
     @staticmethod
@@ -142,8 +142,6 @@ async def main(log: EffectLog) -> None:
 
 # --- ordinary user code: results in argument position, in wider types, in generics, optional ---------
 
-T = TypeVar("T")
-
 
 @durable_task
 async def find_order(number: int) -> str | None:
@@ -176,15 +174,15 @@ class Service:
         return self.log.sync.run(fulfil, order, 3)
 
 
-async def first(awaited: Awaitable[T]) -> T:
+async def first[T](awaited: Awaitable[T]) -> T:
     return await awaited
 
 
-def same(value: T) -> T:
+def same[T](value: T) -> T:
     return value
 
 
-async def run_all(log: EffectLog, task: Task[[int], T, Any], numbers: Sequence[int]) -> list[T]:
+async def run_all[T](log: EffectLog, task: Task[[int], T, Any], numbers: Sequence[int]) -> list[T]:
     return [await log.run(task, number) for number in numbers]
 
 

@@ -8,6 +8,7 @@ from enum import Enum
 from typing import Any, NamedTuple
 
 from effectlog._base.printable import spelled_out
+from effectlog._base.signatures import read_signature
 from effectlog._base.validation import seconds
 from effectlog._core.keys.template import Field, Template, is_whole
 from effectlog.clock import Duration
@@ -77,7 +78,7 @@ class Approval:
                 f"effect {self._owner}: approval_if={condition!r} must be a plain function (not async)"
             )
         try:
-            inspect.signature(condition).bind(**dict.fromkeys(names))
+            read_signature(condition).bind(**dict.fromkeys(names))
         except TypeError as error:
             raise ConfigurationError(
                 f"effect {self._owner}: approval_if= gets the arguments {', '.join(names)} by name, but "

@@ -10,7 +10,7 @@ import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from typing import Any, TypeAlias
+from typing import Any
 
 from effectlog._base.model import ScheduleRecord
 from effectlog._base.validation import check_name
@@ -26,7 +26,7 @@ from effectlog.store.rules.schedules import MISSED_AFTER, due_ticks, next_tick, 
 logger = logging.getLogger("effectlog")
 
 
-MakeRun: TypeAlias = Callable[[TaskSpec, datetime], c.CreateRuns]
+type MakeRun = Callable[[TaskSpec, datetime], c.CreateRuns]
 """A function that builds the command to create one tick's run."""
 
 INTERVAL = 1.0

@@ -16,7 +16,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import without_waiting
@@ -32,7 +32,6 @@ from effectlog.store.protocol import Apply
 from effectlog.store.sql.row_mapping import Columns
 from effectlog.store.working_set import RowsNeeded
 
-T = TypeVar("T")
 logger = logging.getLogger("effectlog")
 
 SIZE_CHECK_INTERVAL = 0.25
@@ -108,7 +107,7 @@ class CommitThread:
         await asyncio.wait({answer := asyncio.wrap_future(rows)}, timeout=SHORT_WAIT)
         return None if rows.cancel() else await answer
 
-    def _try(self, use: Callable[[Pipeline], Coroutine[Any, Any, T]]) -> T | None:
+    def _try[T](self, use: Callable[[Pipeline], Coroutine[Any, Any, T]]) -> T | None:
         """Use the connection, if there is one, for work whose outcome may stay unknown. None: it failed."""
         if (pipeline := self._working()) is not None:
             pipeline.deadline = time.monotonic() + self._pool.limit

@@ -11,7 +11,7 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]
 
@@ -36,7 +36,6 @@ from effectlog.store.postgres.driver_errors import (
 from effectlog.store.postgres.pool import Pool
 from effectlog.store.postgres.standby import has_standby, noticed
 
-T = TypeVar("T")
 logger = logging.getLogger("effectlog")
 
 # --- Transactions and retries -------------------------------------------------------------------------------
@@ -71,8 +70,8 @@ class TransactionState:
     """Whether a durable commit is needed, because the work wrote data or read data that must be durable."""
 
 
-Unit: TypeAlias = Callable[[Connection, TransactionState], Awaitable[T]]
-Read: TypeAlias = Callable[[Connection], Awaitable[T]]
+type Unit[T] = Callable[[Connection, TransactionState], Awaitable[T]]
+type Read[T] = Callable[[Connection], Awaitable[T]]
 
 
 class Transactions:
@@ -96,7 +95,7 @@ class Transactions:
         try:
             await connection.execute(";".join(["ROLLBACK", self.begin, *steps, "COMMIT"]))
             self.return_writer(writer)
-        except (asyncpg.DiskFullError, asyncpg.LockNotAvailableError, asyncpg.DeadlockDetectedError):
+        except asyncpg.DiskFullError, asyncpg.LockNotAvailableError, asyncpg.DeadlockDetectedError:
             await connection.execute("ROLLBACK")  # The first commit adds a writer, and a later open tidies.
 
     async def replace_if_worn(self, connection: Querying, writer: Writer) -> None:
@@ -117,7 +116,9 @@ class Transactions:
     def return_writer(self, writer: Writer) -> None:
         self._writers.append(writer)
 
-    async def read(self, pool: Pool, work: Read[T], *, limit: float | None = None, bare: bool = False) -> T:
+    async def read[T](
+        self, pool: Pool, work: Read[T], *, limit: float | None = None, bare: bool = False
+    ) -> T:
         """Run read-only ``work`` in one snapshot, with the same retries as ``run``."""
         return await self._again(pool, lambda: self._read(pool, work, limit, bare=bare))
 
@@ -126,14 +127,14 @@ class Transactions:
         query = self._sql.get(statement, statement)
         return await self.read(pool, lambda lent: lent.fetch(query, *args), bare=not self.pooled)
 
-    async def run(self, pool: Pool, work: Unit[T], *, limit: float | None = None) -> T:
+    async def run[T](self, pool: Pool, work: Unit[T], *, limit: float | None = None) -> T:
         """Run ``work`` in a transaction of at most ``limit`` seconds, and commit it durably.
 
         Raises StoreError or the driver's error after retrying for ``pool.patience`` seconds.
         """
         return await self._again(pool, lambda: self._write(pool, work, limit))
 
-    async def _again(self, pool: Pool, once: Callable[[], Awaitable[T]]) -> T:
+    async def _again[T](self, pool: Pool, once: Callable[[], Awaitable[T]]) -> T:
         deadline = time.monotonic() + pool.patience
         pause = _FIRST_PAUSE
         for tries in itertools.count(1):
@@ -148,7 +149,7 @@ class Transactions:
             pause = min(pause * 2, _LONGEST_PAUSE)
         raise AssertionError  # The loop always returns or raises.
 
-    async def _read(self, pool: Pool, work: Read[T], limit: float | None, *, bare: bool) -> T:
+    async def _read[T](self, pool: Pool, work: Read[T], limit: float | None, *, bare: bool) -> T:
         async with pool.lend(limit=limit) as connection:
             if bare:  # A single statement has its own snapshot, and takes one round trip instead of three.
                 return await work(connection)
@@ -158,7 +159,7 @@ class Transactions:
             finally:
                 await _end(connection, "COMMIT")  # A rollback would discard a notification.
 
-    async def _write(self, pool: Pool, work: Unit[T], limit: float | None) -> T:
+    async def _write[T](self, pool: Pool, work: Unit[T], limit: float | None) -> T:
         writer = self.take_writer()
         try:
             async with pool.lend(limit=limit) as connection:
@@ -198,7 +199,7 @@ class Transactions:
             self.return_writer(writer)
         return stored
 
-    async def _transact(
+    async def _transact[T](
         self, connection: Connection, writer: Writer, work: Unit[T]
     ) -> tuple[T, Exception | None]:
         """Run and commit the work. Return its result, plus the error if the commit's outcome is unknown."""

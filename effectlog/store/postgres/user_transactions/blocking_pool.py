@@ -16,7 +16,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 from weakref import WeakSet
 
 import psycopg
@@ -37,8 +37,6 @@ from effectlog.store.postgres.standby import STANDBY_WAIT, WaitCancelledError
 from effectlog.store.postgres.user_transactions.effect_transactions import LONGEST
 from effectlog.store.postgres_url import PostgresUrl
 
-T = TypeVar("T")
-
 _BEGIN = b"BEGIN ISOLATION LEVEL READ COMMITTED;"
 _IDLE, _ACTIVE = pq.TransactionStatus.IDLE, pq.TransactionStatus.ACTIVE
 _CLOSED = pq.PGconn.connect_start(b"?")  # libpq can't parse this, so it contacts no server.
@@ -58,11 +56,11 @@ class EffectConnection(psycopg.Connection[Any]):
     def rollback(self) -> NoReturn:
         raise transaction_control_error()
 
-    def wait(self, gen: PQGen[T], *args: Any, **named: Any) -> T:
+    def wait[T](self, gen: PQGen[T], *args: Any, **named: Any) -> T:
         """Wait for the server, as every operation of psycopg does through this method."""
         return super().wait(self._watched(gen), *args, **named)
 
-    def _watched(self, steps: PQGen[T]) -> PQGen[T]:
+    def _watched[T](self, steps: PQGen[T]) -> PQGen[T]:
         """Check the time before each step. psycopg takes a step at least ten times a second."""
         ready: Any = None
         interruption: Exception | None = None

@@ -77,7 +77,7 @@ def checkout(payment: str, retry: Any = None, **options: Any) -> Any:
     def pays(card: str = "visa") -> None:
         try:
             PAYMENTS[payment]()
-        except (EffectConflict, IdempotencyConflict):
+        except EffectConflict, IdempotencyConflict:
             send("wallet")
         current.interrupt()
 
@@ -137,7 +137,7 @@ async def test_a_fallback_for_an_inner_task_that_has_failed_over_a_conflict_need
             current.interrupt()
         try:
             inner()
-        except (EffectConflict, IdempotencyConflict):
+        except EffectConflict, IdempotencyConflict:
             send("wallet")
 
     with pytest.raises(RunHeld):

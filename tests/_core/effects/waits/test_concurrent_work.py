@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
@@ -162,9 +161,8 @@ async def test_an_idle_background_task_is_logged_and_does_not_prevent_parking(
     behind.clear()
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="tasks begin eagerly since Python 3.12")
 async def test_a_run_is_parked_on_a_loop_with_the_eager_task_factory(tmp_path: Path) -> None:
-    asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)  # type: ignore[attr-defined]
+    asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
     async with EffectLog(tmp_path / "runs.db") as log, log.worker():
         run = await log.enqueue(naps)
         await eventually(run.record, lambda record: record.state not in ("pending", "running"), timeout=20)
