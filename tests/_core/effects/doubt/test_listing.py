@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import timeit
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -167,7 +168,7 @@ def test_a_list_takes_no_longer_beside_many_settled_effects(path: str) -> None:
         run = log.sync.enqueue(settle, 1)
         with log.sync.worker():
             eventually_sync(lambda: run.record().state == "held")
-        with sqlite3.connect(path) as connection:
+        with closing(sqlite3.connect(path)) as connection, connection:
             connection.execute(
                 """
                 INSERT INTO effectlog_effects (run_id, effect_key, name, operation_id, fingerprints, policy, state,
