@@ -10,7 +10,7 @@ from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.decorators.stored_arguments import argument_fingerprints
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.engine.runtime import Runtime
-from effectlog.codec import fingerprint
+from effectlog.codec import JsonCodec, fingerprint
 from effectlog.codec.orm_rows import WatchedRows
 from effectlog.errors import EncodingError
 
@@ -57,7 +57,10 @@ def check_task(runtime: Runtime, task: TaskSpec, given: Any, left: Any, unsaved:
     if left is not given:
         with suppress(EncodingError):
             before, after = argument_fingerprints(task, given), argument_fingerprints(task, left)
-            if changed := ", ".join(one for one in before if before[one] != after.get(one, before[one])):
+            differ = [one for one in before if before[one] != after.get(one, before[one])]
+            # Lazy text reaches the task translated. That changes its fingerprint, but not what is stored.
+            encode = JsonCodec().encode
+            if changed := ", ".join(one for one in differ if encode(given[one]) != encode(left[one])):
                 problems.append(f"its argument {changed}. A task gets a copy, so return the changed value")
     for problem in problems:
         if runtime.is_first("task-changed-argument", task.name, problem):
