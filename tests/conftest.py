@@ -14,7 +14,10 @@ import signal
 import sys
 import tempfile
 from collections.abc import Generator, Iterator
+from contextlib import ExitStack
 from pathlib import Path
+from unittest.mock import patch
+from urllib.error import HTTPError
 
 import pytest
 from support import lanes, own_tasks, platforms, shared_folders
@@ -95,6 +98,19 @@ def _captured_lines_hold_no_frames(caplog: pytest.LogCaptureFixture) -> Iterator
 def _no_key_is_judged_afresh() -> None:
     """Otherwise that warning would depend on the order of the tests that share an effect."""
     no_key._ever_keyed.clear()
+
+
+@pytest.fixture(autouse=True)
+def _http_errors_are_closed() -> Iterator[None]:
+    """Slack's and SendGrid's SDKs leave urllib's errors open, and Python would warn of it in a later test."""
+    initialise = HTTPError.__init__
+
+    def noted(error: HTTPError, *args, **kwargs) -> None:
+        initialise(error, *args, **kwargs)
+        left_open.callback(error.close)
+
+    with ExitStack() as left_open, patch.object(HTTPError, "__init__", noted):
+        yield
 
 
 def timed(item: pytest.Item) -> bool:

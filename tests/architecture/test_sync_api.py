@@ -27,9 +27,19 @@ def public(cls: type) -> set[str]:
     return {name for name in dir(cls) if not name.startswith("_")}
 
 
+def spelled(annotation: object) -> str:
+    """An annotation without its modules, because some modules evaluate theirs and others keep text."""
+    text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
+    return re.sub(r"\b([a-z_]+\.)+", "", text)
+
+
+def parameters(signature: inspect.Signature) -> list[inspect.Parameter]:
+    return [one.replace(annotation=spelled(one.annotation)) for one in signature.parameters.values()]
+
+
 def blocking(annotation: object) -> str:
     """An annotation as the sync face should have it."""
-    return re.sub(r"\b(Run|Worker|Within)\b(?=\[|$)", r"Sync\1", str(annotation))
+    return re.sub(r"\b(Run|Worker|Within)\b(?=\[|$)", r"Sync\1", spelled(annotation))
 
 
 @pytest.mark.parametrize("cls", TWINS)
@@ -49,8 +59,8 @@ def test_what_one_face_has_the_other_has(cls: type) -> None:
 def test_a_method_takes_and_returns_the_same_on_both(cls: type, name: str) -> None:
     wanted = inspect.signature(getattr(cls, name))
     found = inspect.signature(getattr(TWINS[cls], name))
-    assert found.parameters == wanted.parameters
-    assert found.return_annotation == blocking(wanted.return_annotation)
+    assert parameters(found) == parameters(wanted)
+    assert spelled(found.return_annotation) == blocking(wanted.return_annotation)
     assert inspect.getdoc(getattr(TWINS[cls], name))
     assert getattr(TWINS[cls], name).__qualname__ == f"{TWINS[cls].__name__}.{name}"
     assert not inspect.iscoroutinefunction(inspect.unwrap(getattr(TWINS[cls], name)))

@@ -7,7 +7,7 @@ import json
 import urllib.error
 import urllib.request
 from collections.abc import Callable
-from contextlib import ExitStack, closing
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
@@ -120,19 +120,7 @@ def by_resend(call: Call, verb: str) -> None:
 
 def by_slack(call: Call, verb: str) -> None:
     handlers = [slack_sdk.http_retry.ConnectionErrorRetryHandler(call.tries - 1)]
-
-    def urlopen(*args, **kwargs):
-        try:
-            return urllib.request.urlopen(*args, **kwargs)
-        except urllib.error.HTTPError as error:
-            left_open.callback(error.close)  # Slack's SDK doesn't close it, and Python warns of that.
-            raise
-
-    with (
-        ExitStack() as left_open,
-        patch("slack_sdk.web.base_client.urlopen", urlopen),
-        patch.object(handlers[0].interval_calculator, "calculate_sleep_duration", return_value=0),
-    ):
+    with patch.object(handlers[0].interval_calculator, "calculate_sleep_duration", return_value=0):
         slack_sdk.WebClient("token", base_url=call.url, retry_handlers=handlers).api_call(
             "chat", http_verb=verb
         )

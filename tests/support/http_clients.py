@@ -211,12 +211,7 @@ def by_sendgrid(call: Call) -> None:
     client = sendgrid.SendGridAPIClient("key", host=call.url)
     client.client.timeout = call.timeout
     with patch("urllib.request.build_opener", return_value=opener_for(call)):  # It has no option for TLS.
-        try:
-            client.send({"subject": "x"})
-        except Exception as error:
-            if isinstance(error.__context__, urllib.error.HTTPError):
-                error.__context__.close()  # SendGrid leaves it open, and Python warns of that.
-            raise
+        client.send({"subject": "x"})
 
 
 def by_xmlrpc(call: Call) -> None:

@@ -249,7 +249,8 @@ async def test_the_printed_address_works_once_and_for_this_machine_alone(
         for host, answer in (("evil.example", 421), ("localhost.evil.example", 421), ("localhost:8788", 401)):
             assert (await client.get(address[0], headers={"Host": host})).status_code == answer
     process.terminate()
-    assert await process.wait() == 0
+    await process.communicate()
+    assert process.returncode == 0
 
 
 @pytest.mark.slow

@@ -7,10 +7,10 @@ import gc
 import itertools
 import subprocess
 import sys
-import types
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
+from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from typing import Any
 
@@ -52,7 +52,7 @@ class Shop:
 
     def deploy(self, source: str, key: str, *, first: bool) -> Any:
         self.forget()
-        module = sys.modules[self.name] = types.ModuleType(self.name)
+        module = sys.modules[self.name] = module_from_spec(spec_from_file_location(self.name, self.file))
         vars(module).update(sent=self.sent, FIRST=first)
         self.file.write_text(HEAD + source.replace("KEY", key))
         exec(compile(self.file.read_text(), self.file, "exec"), vars(module))

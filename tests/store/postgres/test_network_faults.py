@@ -265,7 +265,7 @@ class Host:
         with contextlib.suppress(ProcessLookupError):
             self._process.kill()
         await self._process.wait()
-        self._reading.cancel()
+        await self._reading  # The pipe is closed only at its end.
 
 
 @pytest.mark.slow
