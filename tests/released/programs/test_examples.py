@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import runpy
 import subprocess
@@ -103,8 +104,9 @@ def test_each_example_of_a_server_declares_its_tasks(server: str, tmp_path: Path
 
 @pytest.mark.nightly
 def test_the_tracing_example_collects_its_spans_in_one_trace(tmp_path: Path) -> None:
-    command = [sys.executable, examples() / "tracing", tmp_path]
-    assert "spans of 1 trace" in subprocess.check_output(command, cwd=tmp_path, text=True, timeout=110)
+    subprocess.run([sys.executable, examples() / "tracing"], cwd=tmp_path, timeout=110, check=True)
+    spans = json.loads((tmp_path / "spans.json").read_text(encoding="utf-8"))
+    assert len({span["trace"] for span in spans}) == 1
 
 
 @effect(key="pack:{parcel}")
