@@ -8,12 +8,13 @@ from typing import Any
 import click
 
 from effectlog._base.model import QuestionRecord, RunState
-from effectlog._base.printable import effect_command, moment, one_line, printable, shell_word
+from effectlog._base.printable import counted, effect_command, moment, one_line, printable, shell_word, shown
+from effectlog._tools.operator.alike import alike, approve_each, is_undeclared
 from effectlog._tools.operator.formats import ago
 from effectlog.cli.command import Invocation, command
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import after_option, id_value, limit_option
-from effectlog.cli.output import echo
+from effectlog.cli.output import Failure, echo
 from effectlog.cli.run_name import RunName, run_options
 from effectlog.log import EffectLog
 
@@ -53,10 +54,45 @@ def _answer_options(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 @command
+@click.option(
+    "--all-alike",
+    is_flag=True,
+    allow_from_autoenv=False,
+    help="Also approve each held run of the task that asks the same about another way. Never an approval=.",
+)
 @_answer_options
-def approve(cli: Invocation, **given: Any) -> None:
+def approve(cli: Invocation, all_alike: bool, **given: Any) -> None:
     """Approve an effect exactly as its question describes it. A held run then resumes automatically."""
-    _answer(cli, "approve", **given)
+    if all_alike:
+        _approve_alike(cli, **given)
+    else:
+        _answer(cli, "approve", **given)
+
+
+def _approve_alike(cli: Invocation, run: RunName, effect_key: str, by: str, question: str | None) -> None:
+    async def decide(log: EffectLog) -> tuple[str, RunState, int]:
+        service = log.run_service
+        stored = await service.stored(whole := await run.id(service))
+        asked = [one for one in (await service.record_of(stored)).questions if one.effect_key == effect_key]
+        named = max(asked, key=lambda one: one.number, default=None)
+        if named is not None and not is_undeclared(stored, named):
+            raise Failure(
+                f"the question about {shown(effect_key)} may cover a declared approval=, which a person must read "
+                "for each run, so nothing was approved; leave out --all-alike"
+            )
+        # This refuses a wrong or outdated question. After an interruption, it accepts the same answer again.
+        state = await log.approve(whole, effect_key, by=by, question=question)
+        return (
+            whole,
+            state,
+            await approve_each(service, await alike(service, stored, named), by=by) if named else 0,
+        )
+
+    whole, state, others = cli.write(decide)
+    data = {"run": whole, "effect": effect_key, "answer": "approved", "state": state, "alike": others}
+    done = f"{one_line(effect_key)}: approved; run {whole} is {state}"
+    cli.report(data, f"{done}\n{counted(others, 'other question')} asked the same: approved")
+    cli.advise(whole)
 
 
 def _answer(cli: Invocation, verb: str, run: RunName, effect_key: str, **given: Any) -> None:

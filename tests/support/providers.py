@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from effectlog import Retry, durable_task, effect, operation_id
+from effectlog import EffectLog, QuestionRecord, Retry, RunHeld, durable_task, effect, operation_id
 from effectlog._core.context import attempt_or_none
 
 
@@ -78,3 +78,15 @@ def fail_over(*names: str) -> str:
 
 def task(function: Any, retry: Any = Retry(delay=0), **options: Any) -> Any:  # noqa: B008 - it is immutable
     return durable_task(name=uuid.uuid4().hex, retry=retry, **options)(function)
+
+
+async def question_of(log: EffectLog, pays: Any, *args: Any) -> QuestionRecord:
+    """Execute a task until its run is held, and return its one question."""
+    with pytest.raises(RunHeld):
+        await log.run(pays, *args)
+    (question,) = await log.list_questions()
+    return question
+
+
+async def answer(log: EffectLog, verb: str, question: QuestionRecord) -> None:
+    await getattr(log, verb)(question.run_id, question.effect_key, by="Ada", question=question.id)

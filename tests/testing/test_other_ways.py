@@ -68,11 +68,21 @@ def test_a_fallback_after_a_final_refusal_passes(refusals: int) -> None:
     assert (report.problems, report.notices) == ([], [])
 
 
-def test_a_fallback_after_an_undeclared_error_is_a_problem() -> None:
+def test_a_fallback_after_an_undeclared_failure_to_connect_is_kept_in_every_round() -> None:
     report = matrix(falls_back(send_undeclared))
-    assert not report.ok
-    assert "'send:a' after an earlier attempt went on to effect 'send:b'" in str(report)
-    assert "after a fallback" in str(report)
+    assert (report.problems, report.notices) == ([], [])
+    assert {sum(count.accepted for count in one.effects.values()) for one in report.results} == {1}
+
+
+def test_a_fallback_for_a_lost_answer_is_named_as_a_prevented_duplicate() -> None:
+    def pay() -> None:
+        try:
+            send("a")
+        except Exception:
+            send("b")
+
+    (notice,) = matrix(task(pay)).notices
+    assert "doesn't start effect 'send:b' while it handles a lost answer. That prevents a duplicate" in notice
 
 
 # --- Clean-ups, refunds and loops ---------------------------------------------------------------------------
@@ -117,37 +127,66 @@ def sends_a_batch() -> None:
         raise RuntimeError(f"{failed} failed")
 
 
-@pytest.mark.parametrize(
-    ("function", "shape"), [(cleans_up, "in finally"), (sends_a_batch, "a loop's items")]
-)
-def test_what_may_be_harmless_passes_with_a_logged_notice(
-    function: Any, shape: str, caplog: pytest.LogCaptureFixture
+def sends_unsent_rows() -> None:
+    for row in [row for row in "abc" if row not in current.applied]:
+        send(row)
+
+
+def returns_early() -> None:
+    if "charge" not in current.applied:
+        send("charge")
+        send("receipt")
+
+
+NEEDLESS, DUPLICATE = "That stop is needless", "That prevents a duplicate"
+STOPS = [
+    (sends_a_batch, NEEDLESS, "ExceptionGroup"),
+    (sends_unsent_rows, NEEDLESS, "Call finished effects again"),
+    (cleans_up, "keeps work from following its clean-up, effect 'send:release'", "after_doubt=True"),
+    (refunds_after_an_effect, f"{DUPLICATE}: without a fault, effect 'send:refund' is not sent", "undo="),
+    (returns_early, "which skips effect 'send:receipt'. That prevents a loss", "Don't return early"),
+]
+
+
+@pytest.mark.parametrize(("function", "verdict", "cure"), STOPS, ids=lambda one: getattr(one, "__name__", ""))
+def test_each_stop_is_a_logged_notice_that_says_whether_it_is_needless(
+    function: Any, verdict: str, cure: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     report = matrix(task(function))
-    report.raise_if_unsafe()
-    for text in (str(report), caplog.text):
-        assert shape in text
-        assert 'on_divergence="hold"' in text
+    assert report.ok == (function is not returns_early), str(
+        report
+    )  # After some kills, no record shows its loss.
+    assert any(verdict in notice and cure in notice for notice in report.notices), str(report)
+    assert verdict in str(report)
+    assert verdict in caplog.text
+    assert (DUPLICATE if verdict == NEEDLESS else NEEDLESS) not in str(report) or function is cleans_up
+    assert "held" in {one.state for one in report.results}
+    assert max(count.accepted for one in report.results for count in one.effects.values()) == 1
 
 
-def test_a_refund_before_an_effects_retry_is_a_problem() -> None:
-    report = matrix(task(refunds_after_an_effect))
-    assert not report.ok
-    assert "went on to effect 'send:refund'" in report.notices[0]
+def test_a_clean_up_that_a_lost_answer_delays_is_a_needless_stop() -> None:
+    notices = " ".join(matrix(task(cleans_up)).notices)
+    assert f"doesn't start effect 'send:release' while it handles a lost answer. {NEEDLESS}" in notices
 
 
-def test_a_refund_after_an_error_that_setup_causes_is_named() -> None:
+def test_a_loop_that_follows_the_notice_has_no_stop() -> None:
+    def sends_all() -> None:
+        errors = []
+        for name in "abc":
+            try:
+                send(name)
+            except ConnectionError as error:
+                errors.append(error)
+        if errors:
+            raise ExceptionGroup("unsent", errors)
+
+    report = matrix(task(sends_all))
+    assert (report.problems, report.notices) == ([], [])
+
+
+def test_a_stop_that_setup_causes_is_left_to_the_reader() -> None:
     report = matrix(task(refunds_after_its_own_code), save=[LookupError()])
-    assert "went on to effect 'send:refund'" in report.notices[0]
-    assert "a refund before a retry" in report.notices[0]
-
-
-@pytest.mark.parametrize("function", [cleans_up, refunds_after_an_effect, refunds_after_its_own_code])
-def test_another_way_is_never_approved(function: Any) -> None:
-    report = matrix(task(function, on_divergence="hold"), save=[LookupError()])
-    assert report.ok, str(report)
-    assert "is held by on_divergence=\"hold\" before 'send:ship'" in report.notices[0]
-    assert {one.state for one in report.results if one.notices} == {"held"}
+    assert "went on to effect 'send:refund'. That happens without a fault too" in report.notices[0]
 
 
 # --- Races --------------------------------------------------------------------------------------------------
@@ -178,10 +217,10 @@ async def quote(name: str, after: asyncio.Event) -> str:
     return name
 
 
-def test_a_race_whose_replay_has_another_winner_is_a_problem() -> None:
+def test_a_race_whose_replay_has_another_winner_is_held_before_a_duplicate() -> None:
     report = crash_matrix(races(keeps_winner=False), faults=("crash",))
-    assert not report.ok
-    assert "a race has another winner" in report.notices[0]
+    assert DUPLICATE in report.notices[0]
+    assert "fact()" in report.notices[0]
 
 
 def test_a_recorded_winner_takes_no_other_way() -> None:

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 def request(action: str) -> None: ...
 
 
-@durable_task(retry=Retry(delay=0), on_divergence="hold")
+@durable_task(retry=Retry(delay=0))
 def order() -> None:
     if current_attempt().number == 1:
         request("<b>refund")
@@ -31,6 +31,7 @@ async def test_each_page_names_both_steps_as_text(log: EffectLog, desk: Any) -> 
     for path in ("/", run := f"/runs/{question.run_id}", f"{run}/questions/{question.id}"):
         text = (await desk().get(path)).text
         assert "<b>refund" not in text
-        assert "has applied effect '<b>refund'" in unescape(text)
-        assert "about to go on to effect 'ship'" in unescape(text)
+        assert "Applied: effect '<b>refund'" in unescape(text)
+        assert "Would be sent: effect 'ship'.\nApprove: it is sent too" in unescape(text)
+        assert "\nReject: it is never sent" in text
     assert "continue on its new way" in text

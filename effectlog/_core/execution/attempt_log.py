@@ -21,6 +21,7 @@ from effectlog._base.printable import sentences
 from effectlog._base.retry import Retry
 from effectlog._base.user_warnings import ALOUD
 from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.stop import InDoubt, Over
 from effectlog._core.effects.error_advice import without_advice
 from effectlog._core.features.once.marks import joined_keys
 from effectlog._core.next_step import Situation, look_first, next_step, why_it_is_held, why_not_to_resume
@@ -42,7 +43,8 @@ def report_end(
     """Log how the attempt ended. ``error`` is the exception that the task body raised, if any."""
     if not moved.changed:
         return  # Another process already ended the attempt and logged it.
-    if command.outcome in (AttemptOutcome.HELD, AttemptOutcome.WAITED):
+    by_error = command.outcome is AttemptOutcome.ERROR or isinstance(attempt.stop, Over | InDoubt)
+    if command.outcome in (AttemptOutcome.HELD, AttemptOutcome.WAITED) and not by_error:
         report_late_error(attempt, error)
     raised = _raised(error)
     if moved.state is RunState.HELD:
@@ -54,7 +56,7 @@ def report_end(
             "effectlog: %s, so run %s is %s. %s",
             *(why_it_is_held(now), _named(attempt), held),
             next_step(now).line(store_flag(attempt.store_name)),
-            exc_info=raised if command.outcome is AttemptOutcome.ERROR else None,
+            exc_info=raised if by_error else None,
             extra=attempt.extra | {ALOUD: attempt.host.is_worker},
         )
     elif moved.state is RunState.FAILED:

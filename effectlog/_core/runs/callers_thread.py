@@ -14,6 +14,7 @@ from queue import Empty, SimpleQueue
 from typing import Any
 
 from effectlog._core.attempt.body import complete_threadsafe, running_loop
+from effectlog._core.flow import handled_error
 from effectlog.codec import orm_rows
 
 _Job = tuple[Callable[[], Any], asyncio.Future[Any]]
@@ -32,6 +33,7 @@ class BlockedCaller[R]:
     def __init__(self) -> None:
         jobs: SimpleQueue[_Job | None] = SimpleQueue()
         self._jobs = jobs
+        self.in_handler = handled_error() is not None
         self.interrupts = 0
         """How many times Ctrl-C has interrupted the thread during this call."""
         self.awaits_request = False

@@ -6,9 +6,10 @@ match the newest question and be approved. A rejection is final. The first answe
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum
 from hashlib import blake2b
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -22,6 +23,8 @@ from effectlog.store.working_set import MarkId, WorkingSet
 
 SHOWN = "what the question shows"
 """Names one more fingerprint, which a question gets once a row that it shows has changed."""
+RESEND = "run:resend"
+"""The key of the question about all errors that a run's retries only replay."""
 
 
 def is_unapproved(working_set: WorkingSet, command: c.StartEffect, effect: EffectRow | None) -> bool:
@@ -269,6 +272,27 @@ def id_of(asked: MarkRow) -> str:
     for part in (asked.run_id.encode(), asked.key.encode(), asked.value or b""):
         digest.update(b"%d:%b" % (len(part), part))
     return digest.hexdigest()
+
+
+class Approved(NamedTuple):
+    """A person's permission to resend a step, whatever has followed its error up to this attempt."""
+
+    attempt: int
+    run_id: str | None
+
+
+def approved_resends(marks: Sequence[MarkRow]) -> dict[str, Approved]:
+    """Return the latest approval of each step that a ``RESEND`` question has covered."""
+    covered = {int(number): mark.evidence for (number,), mark in forms.TO_RESEND.find(marks)}
+    if not covered:
+        return {}
+    yes = {mark.key for mark in marks if mark.kind is MarkKind.ANSWER and verdict_of(mark).approved}
+    asked = (mark for (_, key), mark in forms.QUESTION.find(marks) if key == RESEND and mark.key in yes)
+    return {
+        key: Approved(number, run_id)
+        for number in sorted(question_of(mark).attempt for mark in asked)
+        for key, run_id in msgspec.json.decode(covered[number] or "").items()
+    }
 
 
 def _expired(question: Question, now: float) -> bool:

@@ -302,7 +302,7 @@ async def test_a_timeout_during_the_commit_runs_no_fallback(log: EffectLog, limi
 async def falls_back_in_time() -> None:
     answer = asyncio.Event()
 
-    @effect(key="slow", name="answers after the fallback")
+    @effect(key="slow", name="answers after the fallback", in_doubt="resend")
     async def slow() -> None:
         limit.reschedule(0)
         await answer.wait()
@@ -317,7 +317,9 @@ async def falls_back_in_time() -> None:
         await pay("receipt")
 
 
-async def test_a_task_that_has_begun_its_fallback_goes_on_with_it(log: EffectLog) -> None:
+async def test_a_task_that_has_begun_the_fallback_of_a_harmless_effect_goes_on_with_it(
+    log: EffectLog,
+) -> None:
     gate.opened.set()
     await log.run(falls_back_in_time)
     (record,) = await log.list_runs()

@@ -20,8 +20,7 @@ ROWS = {
     "2": (Facts(final=True, turned_away=True, deduplicates=True, **RESENT), Outcome.SET_ASIDE),
     "2 after a write": (Facts(final=True, turned_away=True, after_write=True, **RESENT), Outcome.IN_DOUBT),
     "2 needs a lost answer": (Facts(final=True, turned_away=True), Outcome.FINAL),
-    "3": (Facts(final=True, **RESENT), Outcome.PRESUMED_FINAL),
-    "3 strict": (Facts(final=True, strict=True, **RESENT), Outcome.HELD),
+    "3": (Facts(final=True, **RESENT), Outcome.HELD),
     "4": (Facts(final=True, deduplicates=True, after_write=True, **RESENT), Outcome.FINAL),
     "4 replaceable": (Facts(final=True, replaceable=True), Outcome.FINAL),
     "4 not after a write": (Facts(final=True, replaceable=True, after_write=True), Outcome.IN_DOUBT),
@@ -63,7 +62,7 @@ def possible_facts() -> Iterator[Facts]:
     for combination in itertools.product(*values.values()):
         facts = Facts(**dict(zip(values, combination, strict=True)))
         both = (facts.alone and facts.after_lost) or (facts.by_stripe and facts.after_write)
-        if not both and (facts.strict or not facts.replaceable):
+        if not both:
             yield facts
 
 
@@ -77,7 +76,7 @@ def test_no_combination_of_facts_takes_a_guess_for_proof() -> None:
             assert not means_not_sent(facts, outcome), facts
         if facts.after_write and not facts.alone:
             assert not facts.answers_all, facts
-        if facts.replaceable and outcome in (Outcome.FINAL, Outcome.PRESUMED_FINAL):
+        if facts.replaceable and outcome is Outcome.FINAL:
             assert facts.alone or facts.repeated == 402, facts  # Another card may follow.
             assert not facts.after_write, facts
         if not facts.repeated:

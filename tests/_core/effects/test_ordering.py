@@ -6,9 +6,10 @@ import random
 from typing import Any
 
 import pytest
-from support.executing import executed, outcomes, states
+from support.executing import executed, outcomes
+from support.providers import answer, question_of
 
-from effectlog import EffectLog, EffectLogWarning, Retry, current_attempt, durable_task, effect
+from effectlog import EffectLog, Retry, current_attempt, durable_task, effect
 
 calls: list[str] = []
 chance = random.Random()
@@ -76,13 +77,17 @@ async def the_first_one_wins() -> list[str]:
     return [winner, follow_up]
 
 
-async def test_another_winner_takes_another_branch_with_its_own_values(log: EffectLog) -> None:
-    """What the first branch had recorded stays visible, and a warning names it."""
-    with pytest.warns(EffectLogWarning, match="after a"):
-        record = await executed(log, the_first_one_wins)
-    assert record.result == ["value of b", "value of after b"]
+async def test_another_winner_takes_another_branch_with_its_own_values_once_that_is_approved(
+    log: EffectLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("effectlog._core.effects.determinism.divergence._BEFORE_ASKING", 0.0)
+    monkeypatch.setattr("effectlog._core.attempt.concurrent_work.STALLED_AFTER", 0.0)
+    races = the_first_one_wins.with_options(idempotency_key="race")
+    question = await question_of(log, races)
+    assert (question.effect_key, calls) == ("part:after b", ["a", "after a", "b"])
+    await answer(log, "approve", question)
+    assert await log.run(races) == ["value of b", "value of after b"]
     assert calls == ["a", "after a", "b", "after b"]
-    assert states(record)["part:after a"] == "completed"
 
 
 @durable_task(retry=Retry(max_attempts=2, delay=0))
@@ -131,8 +136,6 @@ async def conflicting_branches(_: Any = None) -> str:
     return name
 
 
-async def test_a_retry_that_takes_another_branch_warns_and_succeeds(log: EffectLog) -> None:
-    with pytest.warns(EffectLogWarning, match="part:p"):
-        record = await executed(log, conflicting_branches)
-    assert record.result == "q"
-    assert calls == ["p", "q"]
+async def test_a_retry_that_takes_another_branch_is_held(log: EffectLog) -> None:
+    assert (await question_of(log, conflicting_branches)).missed == "effect 'part:p'"
+    assert calls == ["p"]

@@ -42,19 +42,19 @@ INTERRUPTED = {
     "killed-fallback": app.falls_back_and_is_killed,
 }
 UNDER_DEFAULTS = {
-    app.falls_back: (
-        *("over-waiting", "over-held", "over-failed", "over-retried"),
-        *("over-timeout-waiting", "over-timeout-failed"),
-    ),
+    app.falls_back: ("over-waiting", "over-held", "over-failed", "over-retried"),
     app.falls_back_carefully: ("careful-waiting", "careful-held", "careful-failed", "careful-retried"),
-    app.has_diverged: ("warned-waiting", "warned-held", "warned-failed", "warned-retried"),
     app.will_diverge: ("refunded-failed", "refunded-retried"),
     app.returns_early: ("unmailed-failed", "unmailed-retried"),
     app.charges_barely: ("bare-failed", "bare-retried", "bare-unsent-failed", "bare-bug-failed"),
     app.charges_once: ("bare-once-failed", "bare-once-bug-retried"),
     app.charges_patiently: ("bare-held",),
     app.goes_on_from_a_doubt: ("bare-waiting",),
-    app.is_declined_after_a_doubt: ("declined-late-waiting",),
+    app.is_declined_after_a_doubt: ("declined-late-held",),
+    app.counts_failures: ("counted-held", "counted-runs-held"),
+    app.groups_failures: ("grouped-failed", "grouped-retried"),
+    app.goes_astray: ("astray-waiting",),
+    app.stops_tracking: ("untracked-waiting",),
 }
 """The last word of an order is the state in which it is left. A retried run has failed before."""
 OF_A_TENANT = ("acme-waiting", "acme-held", "acme-failed", "acme-retried")

@@ -96,6 +96,10 @@ ENDS = {
     "hurried": "'mailed hurried'",
     "killed-fallback": "'charged killed-fallback'",
     "declined-late-waiting": "'declined'",
+    "declined-late-held": "'declined'",
+    **dict.fromkeys(("counted-held", "counted-runs-held", "grouped-failed", "grouped-retried"), "'all sent'"),
+    "astray-waiting": "'ch_astray-waiting/new'",
+    "untracked-waiting": "'ch_untracked-waiting'",
     "bare-waiting": "'ch_bare-waiting'",
     **{f"{kind}-held": f"'wired {kind}-held'" for kind in ("over", "careful", "warned")},
     **{
@@ -229,9 +233,7 @@ def test_commands_migrate_and_read_the_store_of_an_earlier_build(
 def with_its_warnings(sample: Path) -> Any:
     """The later samples have runs that make mistakes on purpose."""
     makes_them = "bare:bare-failed" in dict(requests(sample / "ledger.jsonl"))
-    return pytest.param(
-        sample, marks=[allows("no-key", "another-way", "not-called", "caught-doubt")] * makes_them
-    )
+    return pytest.param(sample, marks=[allows("no-key", "caught-doubt")] * makes_them)
 
 
 def pay_by_card(app: Any) -> None:

@@ -43,7 +43,7 @@ def parse() -> argparse.Namespace:
     add = parser.add_argument
     add("programs", nargs="+", help=f"a seed, a range such as 0:2000, or one of {', '.join(KNOWN)}")
     add("--lent", action="store_true", help="draw tasks with ignore=, and call them with changing values")
-    add("--mode", type=Mode, choices=list(Mode), default=Mode.WARN)
+    add("--mode", type=Mode, choices=list(Mode), default=Mode.REJECT)
     add("--store", choices=["sqlite", "postgres"], default="sqlite")
     add("--jobs", type=int, default=6, help="programs at a time; they often wait")
     add("--show", action="store_true", help="print each program and its history")
@@ -105,7 +105,7 @@ def describe(name: str, trial: Trial, mode: Mode) -> str:
     *events, end = map(str, trial.events)
     if len(events) > SHOWN_EVENTS:
         events[SHOWN_EVENTS:] = ["..."]
-    return "\n".join([title, as_python(trial.program, holds=mode is not Mode.WARN), *events, end, ""])
+    return "\n".join([title, as_python(trial.program, holds=mode is not Mode.FAIL), *events, end, ""])
 
 
 def print_counts(trials: dict[str, Trial]) -> None:
@@ -113,6 +113,10 @@ def print_counts(trials: dict[str, Trial]) -> None:
         names = [name for name, trial in trials.items() if trial.verdict is verdict]
         listed = names if verdict in FAULTS else names[:LISTED_SEEDS]
         print(f"{len(names):6} {verdict:21}", *listed)
+    asked = sum(
+        any(str(one.detail).startswith("question") for one in trial.events) for trial in trials.values()
+    )
+    print(f"{asked:6} of {len(trials)} asked a person about another way")
 
 
 def main() -> int:

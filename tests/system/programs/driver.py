@@ -91,7 +91,7 @@ class Driver:
     @contextmanager
     def prepared(self, program: Program) -> Iterator[tuple[History, str]]:
         with tempfile.TemporaryDirectory(dir=self.folder) as folder:
-            Path(folder, "program.py").write_text(as_python(program, holds=self.mode is not Mode.WARN))
+            Path(folder, "program.py").write_text(as_python(program, holds=self.mode is not Mode.FAIL))
             history = History(Path(folder, "history"))
             if self.postgres is None:
                 yield history, shutil.copy(self.folder / TEMPLATE, f"{folder}/store.db")
@@ -132,7 +132,7 @@ class Driver:
             os.close(childs_end)
             return pipe, pid
         try:
-            record_warnings(program, history, self.mode)
+            record_warnings(program, history)
             if self.sabotage:
                 sabotage(self.sabotage)
             self.operate(program, history, store, "program")
@@ -182,11 +182,9 @@ def record_leaks(program: Program, history: History, place: str, content: bytes)
             history.add(Kind.LEAKED, secret, place)
 
 
-def record_warnings(program: Program, history: History, mode: Mode) -> None:
+def record_warnings(program: Program, history: History) -> None:
     def record(message: object, *_: object) -> None:
-        # Under "hold", only a person's approval announces another way.
-        is_alarm = mode is Mode.WARN and "takes another way" in str(message)
-        history.add(Kind.WARNED if is_alarm else Kind.NOTE, "warning", str(message).partition("\n")[0][:240])
+        history.add(Kind.NOTE, "warning", str(message).partition("\n")[0][:240])
         record_leaks(program, history, "a warning", str(message).encode())
 
     class Recorder(logging.Handler):

@@ -28,7 +28,6 @@ class Kind(StrEnum):
     EXPIRED = "expired"
     DENIED = "denied"
     """A person has refused an operation's own approval."""
-    WARNED = "WARNED"
     APPROVED = "APPROVED"
     REJECTED = "REJECTED"
     """These three are the alarms about another way. The detail of a rejection is the task that asked."""

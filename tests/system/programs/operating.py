@@ -35,9 +35,9 @@ FRUITLESS_RETRIES = 2
 
 
 class Mode(StrEnum):
-    """The default, or ``on_divergence="hold"`` with the answer that the operator always gives."""
+    """The answer that the operator always gives to a hold, or ``on_divergence="fail"``."""
 
-    WARN = "warn"
+    FAIL = "fail"
     REJECT = "reject"
     APPROVE = "approve"
 

@@ -147,8 +147,8 @@ class Printer:
         options = [] if task.how == "once" else [key_option(task.name, with_card=task.card_in_key)]
         # The operator retries only the main run, so the others must outlast their faults.
         options.append(ON_ERROR[task.on_error].format(attempts=3 if task is self.program.main else 8))
-        if self.holds:
-            options.append("on_divergence='hold'")
+        if self.holds == task.ignores:  # Otherwise that is the default.
+            options.append(f"on_divergence={'hold' if self.holds else 'fail'!r}")
         if task.ignores:  # A stacked task also ignores what its effect does.
             options.append(f"ignore={['card'] if is_stacked(task) else LENT.split(', ')}")
         if is_stacked(task):

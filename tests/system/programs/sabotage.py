@@ -14,17 +14,18 @@ async def send_again(call, effect) -> list[str]:
 
 
 SABOTAGES = {
-    "no-divergence-check": ("effects.determinism.divergence", "missed_steps", lambda *_, **__: []),
+    "no-divergence-check": ("effects.determinism.earlier_steps.EarlierSteps", "missed", lambda *_: iter(())),
     "refused-resend-is-not-sent": ("effects.after_error", "follows_lost_answer", lambda _: False),
     "runs-are-no-steps": ("effects.determinism.earlier_steps.EarlierSteps", "_runs", lambda *_: ()),
     "runs-need-no-approval": ("effects.determinism.divergence", "ask_about_step", lambda *_: None),
-    "no-replay-of-refusals": ("effects.determinism.fail_over", "_still_replayed", lambda _: ()),
+    "no-replay-of-refusals": ("effects.determinism.fail_over", "recorded_errors", lambda _: {}),
+    "no-stop-in-handlers": ("effects.determinism.fallbacks", "_stop", lambda *_: None),
     "no-replay-of-results": ("effects.call.Call", "replay", send_again),
     "every-doubt-is-resent": ("effects.doubt_policy", "decide", lambda *_, **__: doubt_policy.Resend()),
 }
 """A module or class in ``_core``, one of its functions, and what replaces that."""
 LENT_SABOTAGES = {
-    "other-values-only-warn": ("effects.determinism.divergence", "_to_approve", lambda *_: None),
+    "other-values-are-not-checked": ("effects.determinism.divergence", "_detour", lambda *_: None),
     "doubts-are-failures": (
         "effects.determinism.earlier_steps",
         "may_be_applied",

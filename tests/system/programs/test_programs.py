@@ -26,9 +26,9 @@ PINNED = [
     (Mode.REJECT, "sqlite", "0:50"),
     (Mode.REJECT, "sqlite", "50:100"),
     (Mode.APPROVE, "sqlite", "100:140"),
-    (Mode.WARN, "sqlite", "140:200"),
+    (Mode.FAIL, "sqlite", "140:200"),
     (Mode.REJECT, "postgres", "200:215"),
-    (Mode.WARN, "postgres", "215:230"),
+    (Mode.FAIL, "postgres", "215:230"),
 ]
 NIGHTLY = [
     pytest.param(mode, store, seeds, marks=[pytest.mark.long, pytest.mark.timeout(3600)])
@@ -45,20 +45,19 @@ NOTICED = {
     "no-divergence-check": ("87", Mode.REJECT, Verdict.UNANNOUNCED),
     "runs-are-no-steps": ("87", Mode.REJECT, Verdict.UNANNOUNCED),
     "runs-need-no-approval": ("101", Mode.REJECT, Verdict.UNANNOUNCED),
-    "no-replay-of-results": ("2", Mode.WARN, Verdict.TWICE),
-    "every-doubt-is-resent": ("9", Mode.WARN, Verdict.TWICE),
-    # The divergence check still warns of these two.
-    "refused-resend-is-not-sent": ("1171", Mode.WARN, Verdict.ANNOUNCED),
-    "no-replay-of-refusals": ("15", Mode.WARN, Verdict.ANNOUNCED),
+    "no-replay-of-results": ("2", Mode.FAIL, Verdict.TWICE),
+    "every-doubt-is-resent": ("9", Mode.FAIL, Verdict.TWICE),
+    "refused-resend-is-not-sent": ("1171", Mode.FAIL, Verdict.ANNOUNCED),
+    "no-replay-of-refusals": ("15", Mode.FAIL, Verdict.ANNOUNCED),
 }
 """For each sabotage, the seed of a program without concurrency, a mode, and the verdict that it then gets."""
 LENT_PINNED = [
-    (Mode.WARN, "sqlite", range(60)),
+    (Mode.FAIL, "sqlite", range(60)),
     (Mode.REJECT, "sqlite", range(100, 125)),
-    (Mode.WARN, "postgres", range(200, 212)),
+    (Mode.FAIL, "postgres", range(200, 212)),
 ]
 LENT_NOTICED = {
-    "other-values-only-warn": {
+    "other-values-are-not-checked": {
         "card-in-key": Verdict.TWO_CARDS,
         "reordered-steps": Verdict.TWO_CARDS,
         "card-after-invoice": Verdict.UNANNOUNCED,
@@ -90,29 +89,27 @@ def execute(tmp_path: Path):
     return execute
 
 
-@pytest.mark.gate_runs("*-sqlite-140:200")
+@pytest.mark.gate_runs("*-sqlite-0:50")
 @pytest.mark.parametrize(("mode", "store", "seeds"), PINNED + NIGHTLY)
 def test_no_program_pays_twice_unannounced_or_hangs(execute, mode: Mode, store: str, seeds: str) -> None:
     report = execute(seeds, f"--mode={mode}", f"--store={store}")
     faults = [story for verdict, story in report.values() if verdict in FAULTS]
-    guessed = [story for verdict, story in report.values() if verdict == Verdict.UNANNOUNCED]
-    if mode is Mode.WARN and len(guessed) <= len(report) // 200:  # The default takes some cases for harmless.
-        faults = [story for story in faults if story not in guessed]
     assert not faults, "\n".join(faults)
     # A product that failed or stopped every run would have no fault either.
     assert sum(verdict == Verdict.RIGHT for verdict, _ in report.values()) > len(report) / 4
 
 
 @pytest.mark.parametrize("mode", Mode)
-def test_each_known_shape_is_prevented_or_announced(execute, mode: Mode) -> None:
-    noticed = Verdict.STOPPED if mode is Mode.REJECT else Verdict.ANNOUNCED
+def test_each_known_shape_takes_a_second_way_only_after_an_approval(execute, mode: Mode) -> None:
+    stopped = [
+        {Mode.REJECT: Verdict.STOPPED, Mode.APPROVE: Verdict.ANNOUNCED, Mode.FAIL: Verdict.GAVE_UP}[mode]
+    ]
     allowed = {
-        "refused-resend": [Verdict.RIGHT],
-        "declared-fail-over": [Verdict.RIGHT],
-        "race": [noticed, Verdict.RIGHT],  # On a busy machine, the slow request may win both times.
+        name: [Verdict.RIGHT] for name in ("refused-resend", "declared-fail-over", "undeclared-fail-over")
     }
+    allowed["race"] = [*stopped, Verdict.RIGHT]  # On a busy machine, the slow request may win both times.
     for shape, (verdict, story) in execute(*SHAPES, f"--mode={mode}").items():
-        assert verdict in allowed.get(shape, [noticed]), story
+        assert verdict in allowed.get(shape, stopped), story
 
 
 @pytest.mark.gate_runs("no-divergence-check", "no-replay-of-results")
@@ -124,7 +121,7 @@ def test_the_oracle_notices_a_broken_product(execute, sabotage: str) -> None:
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("mode", [Mode.WARN, Mode.REJECT])
+@pytest.mark.parametrize("mode", [Mode.FAIL, Mode.REJECT])
 def test_the_same_programs_pass_without_sabotage(execute, mode: Mode) -> None:
     seeds = [seed for seed, its_mode, _ in NOTICED.values() if its_mode is mode]
     for verdict, story in execute(*seeds, f"--mode={mode}").values():
@@ -146,14 +143,14 @@ def test_changing_values_cause_no_second_way(execute, mode: Mode, store: str, se
     assert len(blocked) <= len(report) / 5, "\n".join(blocked)
 
 
-@pytest.mark.gate_runs("warn")
-@pytest.mark.parametrize("mode", [Mode.WARN, Mode.REJECT])
+@pytest.mark.gate_runs("fail")
+@pytest.mark.parametrize("mode", [Mode.FAIL, Mode.REJECT])
 def test_some_call_finishes_each_known_shape_with_lent_values(execute, mode: Mode) -> None:
     for verdict, story in execute(*LENT_SHAPES, f"--mode={mode}").values():
         assert verdict in (Verdict.RIGHT, Verdict.STOPPED), story
 
 
-@pytest.mark.gate_runs("other-values-only-warn-sqlite")
+@pytest.mark.gate_runs("other-values-are-not-checked-sqlite")
 @pytest.mark.parametrize(
     ("sabotage", "store"),
     [*((name, "sqlite") for name in LENT_SABOTAGES), ("lent-values-are-stored", "postgres")],
@@ -166,7 +163,7 @@ def test_the_oracle_notices_broken_lending(execute, sabotage: str, store: str) -
 
 @pytest.mark.nightly
 def test_shrinking_keeps_the_verdict_and_drops_the_rest(execute, capfd: pytest.CaptureFixture[str]) -> None:
-    execute("refund-by-tasks", "--shrink")
+    execute("refund-by-tasks", "--shrink", "--mode=approve")
     printed = capfd.readouterr().out
-    assert f"--mode warn: {Verdict.ANNOUNCED}" in printed
+    assert f"--mode approve: {Verdict.ANNOUNCED}" in printed
     assert (printed.count("@durable_task"), printed.count("@effect")) == (1, 2)

@@ -10,14 +10,12 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from support.allowed_warnings import allows
 from support.on_each_store import log, store
 from support.providers import Providers, alert, current, providers, send, task
 
 from effectlog import (
     EffectConflict,
     EffectLog,
-    EffectLogWarning,
     IdempotencyConflict,
     RunFailed,
     RunHeld,
@@ -27,7 +25,6 @@ from effectlog import (
     effect,
     fact,
 )
-from effectlog._core.decorators.registry import recent_alerts
 
 __all__ = ["log", "providers", "store"]
 
@@ -85,20 +82,8 @@ def checkout(payment: str, retry: Any = None, **options: Any) -> Any:
 
 
 @EACH_PAYMENT
-async def test_a_fallback_after_a_conflict_warns(log: EffectLog, providers: Providers, payment: str) -> None:
-    with pytest.warns(EffectLogWarning) as warned:
-        await log.run(checkout(payment))
-    (warning,) = warned
-    assert warning.message.args[0].endswith("[another-way]")
-    assert "goes on to effect 'send:wallet'" in warning.message.args[0]
-    assert providers.requests["wallet"] == 1
-
-
-@EACH_PAYMENT
-async def test_under_hold_a_person_can_reject_the_fallback(
-    log: EffectLog, providers: Providers, payment: str
-) -> None:
-    pays = checkout(payment, on_divergence="hold")
+async def test_a_person_can_reject_the_fallback(log: EffectLog, providers: Providers, payment: str) -> None:
+    pays = checkout(payment)
     with pytest.raises(RunHeld):
         await log.run(pays)
     (question,) = await log.list_questions()
@@ -119,7 +104,7 @@ async def test_under_ignore_the_call_fails_before_the_fallback(
 
 
 @pytest.mark.parametrize("pay", [charge, bill], ids=["of its effect", "of its inner task"])
-async def test_a_fallback_for_an_inner_task_that_has_failed_over_a_conflict_needs_approval(
+async def test_a_fallback_for_an_inner_task_that_has_failed_over_a_conflict_is_not_sent(
     log: EffectLog, providers: Providers, pay: Any
 ) -> None:
     prices = [100]
@@ -140,8 +125,8 @@ async def test_a_fallback_for_an_inner_task_that_has_failed_over_a_conflict_need
         except EffectConflict, IdempotencyConflict:
             send("wallet")
 
-    with pytest.raises(RunHeld):
-        await log.run(task(pays, key="order", on_divergence="hold"))
+    with pytest.raises(RunFailed, match="Conflict"):
+        await log.run(task(pays, key="order"))
     assert providers.applied == ["charge"]
 
 
@@ -157,7 +142,7 @@ async def test_an_inner_tasks_conflict_that_the_task_has_acted_on_is_replayed_li
         current.interrupt()
         send("ship")
 
-    await log.run(task(sells, on_divergence="hold"))
+    await log.run(task(sells))
     assert providers.applied == ["charge", "notice", "ship"]
 
 
@@ -170,22 +155,18 @@ async def test_a_fact_keeps_an_argument_from_conflicting_in_a_later_attempt(
         current.interrupt()
         send("ship")
 
-    await log.run(task(sells, on_divergence="hold"))
+    await log.run(task(sells))
     assert providers.applied == ["ship"]
 
 
-@allows("another-way")
-async def test_by_default_an_order_still_ships_after_a_caught_conflict(
-    log: EffectLog, providers: Providers
-) -> None:
+async def test_a_caught_conflict_does_not_hold_the_return(log: EffectLog, providers: Providers) -> None:
     def sells() -> None:
         with suppress(EffectConflict):
             charge(amount())
         current.interrupt()
-        send("ship")
 
     await log.run(task(sells, on_failure="undo"))
-    assert providers.applied == ["charge", "ship"]
+    assert providers.applied == ["charge"]
 
 
 async def test_an_alert_about_a_conflict_needs_no_person(log: EffectLog, providers: Providers) -> None:
@@ -196,7 +177,7 @@ async def test_an_alert_about_a_conflict_needs_no_person(log: EffectLog, provide
             alert()
         current.interrupt()
 
-    await log.run(task(sells, on_divergence="hold"))
+    await log.run(task(sells))
     assert providers.applied == ["charge", "alert"]
 
 
@@ -204,11 +185,10 @@ async def test_a_moved_alert_is_no_missed_step(log: EffectLog, providers: Provid
     def sells() -> None:
         with suppress(EffectConflict):
             move(after_doubt=True)
-        recent_alerts.clear()  # As in a new process.
         current.interrupt()
         send("ship")
 
-    await log.run(task(sells, on_divergence="hold"))
+    await log.run(task(sells))
     assert providers.applied == ["charge", "ship"]
 
 
@@ -224,7 +204,7 @@ async def test_a_conflict_beside_a_call_that_fits_leaves_the_step_reached(
         current.interrupt()
         send("ship")
 
-    await log.run(task(sells, on_divergence="hold"))
+    await log.run(task(sells))
     assert providers.applied == ["charge", "ship"]
 
 
@@ -237,7 +217,7 @@ async def test_of_two_concurrent_calls_the_one_that_fits_reaches_the_step(
         current.interrupt()
         send("ship")
 
-    await log.run(task(sells, on_divergence="hold"))
+    await log.run(task(sells))
     assert providers.applied == ["ship"]
 
 
@@ -251,5 +231,5 @@ async def test_a_conflict_with_another_callers_run_is_no_missed_step(
         send("refund")
 
     await log.run(bill, 100)
-    await log.run(task(sells, on_divergence="hold"))
+    await log.run(task(sells))
     assert providers.applied == ["charge", "refund"]

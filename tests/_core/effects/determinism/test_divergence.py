@@ -3,26 +3,33 @@
 from __future__ import annotations
 
 import asyncio
-import linecache
 import sqlite3
-import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from typing import Any
 
 import pytest
+from support.allowed_warnings import allows
 from support.on_each_store import log, store
-from support.providers import Providers, alert, current, fail_over, providers, send, send_async, task
+from support.providers import (
+    Providers,
+    alert,
+    answer,
+    current,
+    providers,
+    question_of,
+    send,
+    send_async,
+    task,
+)
 from support.terminal import Terminal
 
 from effectlog import (
     ConfigurationError,
     EffectLog,
-    EffectLogWarning,
     EffectRejected,
     NotApplied,
-    QuestionRecord,
     Retry,
     RunFailed,
     RunHeld,
@@ -40,22 +47,7 @@ from effectlog.destinations import IDEMPOTENT
 
 __all__ = ["log", "providers", "store"]
 
-MODES = pytest.mark.parametrize("mode", ["warn", "hold"])
-
-
-@pytest.fixture(autouse=True)
-def alarms(providers: Providers) -> Iterator[list[tuple[str, str, list[str]]]]:
-    """Each warning of another way, with its source line and what had been applied by then."""
-    found = []
-
-    def show(message: Warning, _: type, file: str, line: int, *__: object) -> None:
-        if "takes another way" in str(message):
-            found.append((str(message), linecache.getline(file, line).strip(), [*providers.applied]))
-
-    with warnings.catch_warnings():
-        warnings.simplefilter("always", EffectLogWarning)
-        warnings.showwarning = show
-        yield found
+pytestmark = [pytest.mark.usefixtures("providers"), allows("not-asked")]
 
 
 def is_first() -> bool:
@@ -63,18 +55,7 @@ def is_first() -> bool:
 
 
 def holding(function: Any, *retry: Any) -> Any:
-    return task(function, *retry, key="order", on_divergence="hold")
-
-
-async def question_of(log: EffectLog, pays: Any) -> QuestionRecord:
-    with pytest.raises(RunHeld):
-        await log.run(pays)
-    (question,) = await log.list_questions()
-    return question
-
-
-async def answer(log: EffectLog, verb: str, question: QuestionRecord) -> None:
-    await getattr(log, verb)(question.run_id, question.effect_key, by="Ada", question=question.id)
+    return task(function, *retry, key="order")
 
 
 # --- The shapes ---------------------------------------------------------------------------------------------
@@ -95,13 +76,6 @@ def cleans_up() -> None:
         send("old")
 
 
-def fails_over_and_raises() -> None:
-    current.errors.setdefault("new", [ConnectionRefusedError()])
-    fail_over("new", "old")
-    if is_first():
-        raise LookupError("a bug")
-
-
 async def races(keep: Callable[[str], str]) -> None:
     async def quote(name: str) -> str:
         if (name == "new") == is_first():
@@ -117,6 +91,11 @@ async def races(keep: Callable[[str], str]) -> None:
     current.interrupt()
 
 
+@effect(key="send:{name}")
+def refund_by_name(name: str) -> None:
+    current.request(name)
+
+
 def refunds_after_a_loop() -> None:
     def request(name: str) -> None:
         send(name)
@@ -128,7 +107,7 @@ def refunds_after_a_loop() -> None:
     except ConnectionRefusedError as error:
         errors.append(error)
     if errors:
-        request("old")
+        refund_by_name("old")
         raise ExceptionGroup("unsent", errors)
 
 
@@ -150,7 +129,6 @@ SHAPES = {
     "refund": lambda: refunds(send),
     "finally": cleans_up,
     "group": refunds_after_a_loop,
-    "fail-over": fails_over_and_raises,
     "thread": refunds_on_a_thread,
     "pool": cleans_up_in_a_pool,
 }
@@ -161,51 +139,29 @@ def impatient(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -
     """Where a step is really missing, concurrent work needs no time to reach it."""
     if "shape" in request.fixturenames:
         monkeypatch.setattr("effectlog._core.effects.determinism.divergence._BEFORE_ASKING", 0.0)
-        monkeypatch.setattr("effectlog._core.effects.determinism.divergence._BEFORE_WARNING", 0.0)
         monkeypatch.setattr("effectlog._core.attempt.concurrent_work.STALLED_AFTER", 0.0)
-
-
-@pytest.mark.parametrize("shape", SHAPES)
-async def test_the_warning_precedes_the_request_and_names_both_effects(
-    log: EffectLog, providers: Providers, alarms: list[Any], shape: str
-) -> None:
-    await log.run(task(SHAPES[shape]))
-    ((text, _, applied),) = alarms
-    assert (applied, providers.applied) == (["old"], ["old", "new"])
-    assert "to effect 'send:new', although an earlier attempt may have applied effect 'send:old'" in text
-    assert 'on_divergence="hold"' in text
 
 
 @pytest.mark.parametrize(("verb", "applied"), [("approve", ["old", "new"]), ("reject", ["old"])])
 @pytest.mark.parametrize("shape", SHAPES)
 async def test_only_an_approval_sends_the_request(
-    log: EffectLog, providers: Providers, alarms: list[Any], shape: str, verb: str, applied: list[str]
+    log: EffectLog, providers: Providers, shape: str, verb: str, applied: list[str]
 ) -> None:
     question = await question_of(log, pays := holding(SHAPES[shape]))
     assert (question.effect_key, question.missed) == ("send:new", "effect 'send:old'")
     assert providers.applied == ["old"]
     await answer(log, verb, question)
-    if verb == "approve" or shape == "fail-over":
+    if verb == "approve":
         await log.run(pays)
     else:
         error = "ConnectionRefusedError" if shape in ("finally", "pool", "group") else "EffectRejected"
         with pytest.raises(RunFailed, match=error):
             await log.run(pays)
-    assert (providers.applied, alarms) == (applied, [])
+    assert providers.applied == applied
 
 
-async def test_the_first_run_warns_at_the_calls_line_and_later_ones_are_logged(
-    log: EffectLog, providers: Providers, alarms: list[Any], caplog: pytest.LogCaptureFixture
-) -> None:
-    pays = task(lambda: (refunds(), send("receipt"), providers.interrupt(), send("thanks")))
-    await log.run(pays)
-    await log.run(pays)
-    assert [line for _, line, _ in alarms] == ['step("new")']
-    assert [one.effect_key for one in caplog.records if "another way" in one.getMessage()] == ["send:new"]
-
-
-async def test_a_branch_warns_once_its_sibling_has_ended(
-    log: EffectLog, alarms: list[Any], monkeypatch: pytest.MonkeyPatch
+async def test_a_branch_is_held_once_its_sibling_has_ended(
+    log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def both() -> None:
         async def order() -> None:
@@ -214,32 +170,8 @@ async def test_a_branch_warns_once_its_sibling_has_ended(
         await asyncio.gather(order(), asyncio.sleep(0.1))  # The sibling's work outlasts a pool's delay.
         current.interrupt()
 
-    monkeypatch.setattr("effectlog._core.effects.determinism.divergence._BEFORE_WARNING", 30.0)
-    await log.run(task(both))
-    assert [applied for _, _, applied in alarms] == [["old"]]
-
-
-async def test_a_siblings_slow_request_does_not_hide_the_divergence_warning(
-    log: EffectLog, alarms: list[Any]
-) -> None:
-    shipped = asyncio.Event()
-
-    @effect(key="slow", after_doubt=True)
-    async def slow() -> None:
-        await shipped.wait()
-
-    async def ship() -> None:
-        await send_async("new")
-        shipped.set()
-
-    async def order() -> None:
-        if is_first():
-            await send_async("old")
-            current.interrupt()
-        await asyncio.gather(ship(), slow())
-
-    await log.run(task(order))
-    assert [applied for _, _, applied in alarms] == [["old"]]
+    monkeypatch.setattr("effectlog._core.effects.determinism.divergence._BEFORE_ASKING", 300.0)
+    assert ((await question_of(log, task(both))).effect_key, current.applied) == ("send:new", ["old"])
 
 
 async def test_a_signal_that_has_replaced_the_effect_is_a_step(log: EffectLog, providers: Providers) -> None:
@@ -252,7 +184,7 @@ async def test_a_signal_that_has_replaced_the_effect_is_a_step(log: EffectLog, p
             send("card")
         except ConnectionRefusedError:
             cash()
-        raise LookupError("a bug")
+            raise
 
     providers.down("card")
     run = await log.enqueue(pays := holding(pay))
@@ -263,26 +195,37 @@ async def test_a_signal_that_has_replaced_the_effect_is_a_step(log: EffectLog, p
 # --- The hold -----------------------------------------------------------------------------------------------
 
 
-def test_an_unknown_option_is_refused() -> None:
-    with pytest.raises(ConfigurationError, match="must be 'warn' or 'hold'"):
-        task(cleans_up, on_divergence="stop")
+@pytest.mark.parametrize(("given", "cure"), [("stop", "must be 'hold' or 'fail'"), ("warn", "Remove it")])
+def test_an_unknown_option_is_refused(given: str, cure: str) -> None:
+    with pytest.raises(ConfigurationError, match=cure):
+        task(cleans_up, on_divergence=given)
 
 
-async def test_a_doubt_is_resolved_first_and_a_rejection_replays_the_error(
+@pytest.mark.parametrize("shape", SHAPES)
+async def test_under_fail_no_person_is_asked_and_nothing_more_is_sent(log: EffectLog, shape: str) -> None:
+    with pytest.raises(RunFailed, match=r"EffectConflict|ConnectionRefusedError"):
+        await log.run(task(SHAPES[shape], Retry(max_attempts=1000, delay=0), on_divergence="fail"))
+    (record,) = await log.list_runs()
+    assert (current.applied, len(record.attempts), record.questions) == (["old"], 2, ())
+
+
+async def test_a_lost_answer_is_resolved_first_and_a_rejection_replays_the_error(
     log: EffectLog, providers: Providers
 ) -> None:
+    wire = effect(key="a", name="divergence.wire", in_doubt="hold")(lambda: providers.request("a"))
+
     def pay() -> object:
         try:
-            return send("a")
+            return wire()
         except BrokenPipeError as error:
-            send("b")
-            providers.interrupt()
-            return error.errno
+            number = error.errno
+        send("b")
+        return number
 
     providers.errors["a"] = [BrokenPipeError(32, "undeclared")]
     with pytest.raises(RunHeld, match="is in doubt") as held:
         await log.run(pays := holding(pay))
-    await log.resolve(held.value.run_id, "send:a", NotApplied(), by="Ada")
+    await log.resolve(held.value.run_id, "a", NotApplied(), by="Ada")
     await answer(log, "reject", await question_of(log, pays))
     assert (await log.run(pays), providers.requests) == (32, {"a": 1, "b": 1})
 
@@ -311,8 +254,11 @@ async def test_an_approval_from_before_a_divergence_must_be_given_again(
 
 async def test_an_approval_does_not_cover_a_later_fallback(log: EffectLog, providers: Providers) -> None:
     def pay() -> None:
-        fail_over("a", "b" if is_first() else "c")
-        raise LookupError("a bug")
+        try:
+            send("a")
+        except ConnectionRefusedError:
+            send("b" if is_first() else "c")
+            raise
 
     providers.down("a", "a")
     await answer(log, "approve", await question_of(log, pays := holding(pay)))
@@ -331,9 +277,8 @@ async def refund_or_apologise() -> None:
         await send_async("apology")
 
 
-@MODES
 async def test_the_fallback_of_a_rejected_sibling_is_no_other_way(
-    log: EffectLog, providers: Providers, alarms: list[Any], mode: str, monkeypatch: pytest.MonkeyPatch
+    log: EffectLog, providers: Providers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     @effect(key="payout", approval="Pay out?")
     async def pay_out() -> None:
@@ -343,14 +288,13 @@ async def test_the_fallback_of_a_rejected_sibling_is_no_other_way(
         await asyncio.gather(pay_out(), refund_or_apologise())
 
     # A busy machine may take long to replay the sibling.
-    monkeypatch.setattr("effectlog._core.effects.determinism.divergence._BEFORE_WARNING", 30.0)
     monkeypatch.setattr("effectlog._core.effects.determinism.divergence._BEFORE_ASKING", 30.0)
     with pytest.raises(RunHeld) as held:
-        await log.run(pays := task(both, key="order", on_divergence=mode))
+        await log.run(pays := task(both, key="order"))
     await log.reject(held.value.run_id, "refund", by="Ada")
     await answer(log, "approve", await question_of(log, pays))
     await log.run(pays)
-    assert (providers.applied, alarms) == (["apology", "payout"], [])
+    assert providers.applied == ["apology", "payout"]
 
 
 async def test_a_task_with_ignore_replays_a_rejection_and_its_fallback(
@@ -373,7 +317,7 @@ async def test_show_explains_the_question(store: str, log: EffectLog, tmp_path: 
     question = await question_of(log, holding(cleans_up))
     shown = await asyncio.to_thread(Terminal(tmp_path, store).inside, "show", question.run_id)
     text = " ".join(shown.out.split())
-    assert "has applied effect 'send:old', or may have. This attempt takes another way" in text
+    assert "Applied: effect 'send:old'. Would be sent again: effect 'send:new'. Approve: " in text
     assert f"effectlog reject {question.run_id} send:new" in text
 
 
@@ -422,12 +366,6 @@ def start(request: pytest.FixtureRequest, store: str) -> Callable[[str], object]
 
 async def started(log: EffectLog) -> set[str]:
     return {*current.applied, *(run.idempotency_key for run in await log.list_runs() if run.parent_id)}
-
-
-async def test_each_kind_of_step_warns(log: EffectLog, alarms: list[Any], start: Any) -> None:
-    await log.run(task(lambda: refunds(start)))
-    ((text, _, _),) = alarms
-    assert text.index("new'") < text.index("although") < text.index("old'")
 
 
 @pytest.mark.parametrize("verb", ["approve", "reject"])
@@ -526,7 +464,7 @@ async def test_an_inner_task_that_returns_after_diverging_is_held_during_a_drain
 
 async def test_a_dead_letters_handler_is_no_step(log: EffectLog, providers: Providers) -> None:
     handler = task(lambda run_id, error: None)
-    pays = task(lambda: send("a"), Retry(max_attempts=1), key="order", on_divergence="hold", on_dead=handler)
+    pays = task(lambda: send("a"), Retry(max_attempts=1), key="order", on_dead=handler)
     providers.down("a")
     with pytest.raises(RunFailed) as failed:
         await log.run(pays)
@@ -552,17 +490,15 @@ async def test_nothing_is_sent_while_the_earlier_runs_cannot_be_read(
 # --- What is no other way -----------------------------------------------------------------------------------
 
 
-@MODES
-async def test_a_recorded_winner_wins_again(log: EffectLog, alarms: list[Any], mode: str) -> None:
+async def test_a_recorded_winner_wins_again(log: EffectLog) -> None:
     async def buy() -> None:
         await races(lambda winner: fact("winner", lambda: winner))
 
-    await log.run(task(buy, on_divergence=mode))
-    assert (current.applied, alarms) == (["old"], [])
+    await log.run(task(buy))
+    assert current.applied == ["old"]
 
 
-@MODES
-async def test_a_branch_waits_for_its_siblings_replay(log: EffectLog, alarms: list[Any], mode: str) -> None:
+async def test_a_branch_waits_for_its_siblings_replay(log: EffectLog) -> None:
     async def both() -> None:
         paid = asyncio.Event()
 
@@ -578,14 +514,13 @@ async def test_a_branch_waits_for_its_siblings_replay(log: EffectLog, alarms: li
 
         await asyncio.gather(slow(), quick())
 
-    await log.run(task(both, on_divergence=mode))
-    assert (current.applied, alarms) == (["quick", "slow"], [])
+    await log.run(task(both))
+    assert current.applied == ["quick", "slow"]
 
 
 @pytest.mark.parametrize("error", [ConnectionRefusedError, TimeoutError])
-@pytest.mark.parametrize(("mode", "steps"), [("hold", "1"), ("warn", "12")])
 async def test_a_loop_that_raises_a_group_sends_its_items_again(
-    log: EffectLog, alarms: list[Any], mode: str, steps: str, error: type[Exception]
+    log: EffectLog, error: type[Exception]
 ) -> None:
     @effect(key="{name}", not_applied=ConnectionRefusedError)
     async def send_async(name: str) -> None:
@@ -596,22 +531,20 @@ async def test_a_loop_that_raises_a_group_sends_its_items_again(
         for name in "abcd":
             try:
                 await send_async(name + "1")
-                if "2" in steps:
-                    await send_async(name + "2")
             except error as caught:
                 errors.append(caught)
         if errors:
             raise ExceptionGroup("unsent", errors)
 
     current.errors |= {"a1": [error(), error()], "c1": [error()]}
-    await log.run(task(mail_all, on_divergence=mode))
-    assert (len(current.applied), alarms) == (4 * len(steps), [])
+    await log.run(task(mail_all))
+    assert len(current.applied) == 4
 
 
-async def test_a_loop_may_skip_the_items_before_its_retried_one(log: EffectLog, alarms: list[Any]) -> None:
+async def test_a_loop_may_skip_the_items_before_its_retried_one(log: EffectLog) -> None:
     current.down("b")
     await log.run(task(lambda: [send(name) for name in "abc" if name not in current.applied]))
-    assert (current.applied, alarms) == ([*"abc"], [])
+    assert current.applied == [*"abc"]
 
 
 @durable_task(key="page")
@@ -639,44 +572,7 @@ async def test_a_step_that_failed_before_an_alert_is_retried_without_a_hold(
     assert (await log.run(pays), current.requests["a"]) == ("receipt", 2)
 
 
-async def test_a_retried_batch_warns_that_a_failed_inner_run_is_not_restarted(
-    log: EffectLog, providers: Providers
-) -> None:
-    def mail_all() -> None:
-        for name in "ab":
-            with suppress(ConnectionRefusedError):
-                sender(name)
-        raise LookupError("1 failed")
-
-    providers.down("a")
-    with pytest.raises(RunFailed):
-        await log.run(batch := holding(mail_all, "caller"))
-    with pytest.warns(EffectLogWarning, match="doesn't restart the failed run"), pytest.raises(RunFailed):
-        await log.run(batch)
-
-
 # --- An earlier attempt's doubt -----------------------------------------------------------------------------
-
-
-@durable_task(key="{name}", retry="caller")
-def two_deep(name: str) -> str:
-    return sender(name)
-
-
-@pytest.mark.parametrize("step", [send, sender, two_deep], ids=["effect", "task", "two tasks"])
-async def test_a_fallback_after_an_earlier_attempts_doubt_needs_approval(
-    log: EffectLog, providers: Providers, step: Any
-) -> None:
-    def pay() -> None:
-        try:
-            step("a")
-        except BrokenPipeError:
-            step("b")
-
-    providers.errors["a"] = [TimeoutError(), BrokenPipeError()]
-    with pytest.raises(RunFailed):
-        await log.run(pays := holding(pay, "caller"))
-    assert ((await question_of(log, pays)).missed.endswith("a'"), providers.applied) == (True, [])
 
 
 @effect(key="send:{name}", destination=IDEMPOTENT.replace(settle=0.2))
@@ -697,9 +593,7 @@ async def uneven_branch(name: str) -> str:
 CONCURRENT_STEPS = pytest.mark.parametrize(
     "step", [send_async, first_is_slow, uneven_branch], ids=["effect", "slow effect", "task"]
 )
-STRICTNESS = pytest.mark.parametrize(
-    "options", [{}, {"on_divergence": "hold"}, {"ignore": "card"}], ids=["warn", "hold", "ignore"]
-)
+STRICTNESS = pytest.mark.parametrize("options", [{}, {"ignore": "card"}], ids=["default", "ignore"])
 
 
 @STRICTNESS
@@ -707,7 +601,6 @@ STRICTNESS = pytest.mark.parametrize(
 async def test_concurrent_resends_that_stay_in_doubt_are_no_other_way(
     log: EffectLog,
     providers: Providers,
-    alarms: list[Any],
     step: Any,
     options: dict[str, str],
     monkeypatch: pytest.MonkeyPatch,
@@ -725,29 +618,4 @@ async def test_concurrent_resends_that_stay_in_doubt_are_no_other_way(
         with pytest.raises(RunFailed, match="TimeoutError"):
             await log.run(mails)
     await log.run(mails)
-    assert (providers.requests, alarms) == (dict.fromkeys("abc", 3), [])
-
-
-@CONCURRENT_STEPS
-@pytest.mark.parametrize("place", ["in its branch", "after the gather"])
-async def test_a_fallback_for_one_of_two_concurrent_doubts_needs_approval(
-    log: EffectLog, providers: Providers, step: Any, place: str
-) -> None:
-    async def branch() -> None:
-        try:
-            await step("a")
-        except BrokenPipeError:
-            if place == "in its branch":
-                await step("c")
-
-    async def pay() -> None:
-        error, _ = await asyncio.gather(branch(), step("b"), return_exceptions=True)
-        if error is not None:
-            raise error
-        await step("c")
-
-    providers.errors |= {name: [TimeoutError(), BrokenPipeError()] for name in "ab"}
-    with pytest.raises(RunFailed):
-        await log.run(pays := holding(pay, "caller"))
-    assert "a'" in (await question_of(log, pays)).missed
-    assert (providers.requests, providers.applied) == ({"a": 2, "b": 2}, [])
+    assert providers.requests == dict.fromkeys("abc", 3)

@@ -19,14 +19,23 @@ from typing import Any
 import pytest
 from support.failing_store import FailingStore, holds
 from support.on_each_store import asked, log, reached, store
-from support.providers import Providers, alert, current, fail_over, providers, send, send_async, task
+from support.providers import (
+    Providers,
+    alert,
+    answer,
+    current,
+    fail_over,
+    providers,
+    question_of,
+    send,
+    send_async,
+    task,
+)
 
 from effectlog import (
     Applied,
-    Destination,
     EffectLog,
     EffectLogWarning,
-    NotApplied,
     Retry,
     RunFailed,
     StoreError,
@@ -38,7 +47,6 @@ from effectlog import (
     fact,
     signal,
 )
-from effectlog._core.context import attempt_or_none
 
 __all__ = ["log", "providers", "store"]
 
@@ -50,10 +58,6 @@ def warned(providers: Providers) -> Iterator[list[warnings.WarningMessage]]:
         warnings.simplefilter("always", EffectLogWarning)
         yield caught
     assert [str(one.message) for one in caught] == []
-
-
-def warns_of_resend(warned: list[Any]) -> bool:
-    return bool(warned) and "takes another way" in str(warned.pop().message)
 
 
 # --- One provider pays --------------------------------------------------------------------------------------
@@ -110,7 +114,7 @@ def is_wrapped() -> None:
     try:
         times_out()
     except TimeoutError:
-        send("apology")
+        alert()
         raise LookupError("no receipt") from None
 
 
@@ -157,8 +161,6 @@ async def test_a_later_effects_error_sends_only_that_effect_again(
     providers.down("a")
     assert await log.run(task(lambda: (fail_over("a", "b"), then())[0])) == "b"
     assert (providers.requests["a"], providers.applied[-1]) == (1, "receipt")
-    if then is is_wrapped:
-        assert warns_of_resend(warned)
 
 
 async def test_a_fallbacks_lost_answer_resends_only_the_fallback(
@@ -336,12 +338,16 @@ async def test_a_siblings_error_mid_replay_does_not_resend_the_replaced_effect(
     async def both() -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(pay())
-            if current_attempt().number > 1:
-                group.create_task(send_async("other"))
+            if current_attempt().number == 2:
+                group.create_task(fails())
 
-    providers.down("a", "other")
+    async def fails() -> None:
+        await asyncio.sleep(0.05)
+        raise LookupError("the database is away")
+
+    providers.down("a")
     await log.run(task(both))
-    assert sorted(providers.applied) == ["b", "other"]
+    assert providers.applied == ["b"]
 
 
 async def test_providers_in_turns_are_replayed_in_their_order(log: EffectLog, providers: Providers) -> None:
@@ -397,7 +403,7 @@ async def test_a_loop_with_a_deadline_gives_up_again(log: EffectLog, providers: 
     assert (await log.run(task(pay)), providers.applied) == ("b", ["b"])
 
 
-async def test_a_loop_that_never_comes_to_its_recorded_step_warns_and_sends(
+async def test_a_loop_that_never_comes_to_its_recorded_step_is_held(
     log: EffectLog, providers: Providers, warned: list[Any]
 ) -> None:
     def pay() -> str:
@@ -409,8 +415,7 @@ async def test_a_loop_that_never_comes_to_its_recorded_step_warns_and_sends(
                 providers.interrupt()
 
     providers.down("a")
-    assert await log.run(task(pay)) == "a"
-    assert "an earlier attempt may have applied effect 'send:page'" in str(warned.pop().message)
+    assert (await question_of(log, task(pay))).missed == "effect 'send:page'"
 
 
 async def test_a_skipped_item_stays_skipped_and_is_logged(
@@ -559,24 +564,28 @@ async def test_a_caught_error_does_not_keep_what_its_frames_hold(
 
 @pytest.mark.parametrize("interrupted", [False, True])
 @pytest.mark.parametrize("wrapped", [False, True])
-async def test_an_alert_and_a_raise_send_the_effect_again(
-    log: EffectLog, providers: Providers, warned: list[Any], wrapped: bool, interrupted: bool
+async def test_a_raise_after_another_step_sends_the_effect_again_once_that_is_approved(
+    log: EffectLog, providers: Providers, wrapped: bool, interrupted: bool
 ) -> None:
     def pay() -> str:
         try:
             return send("a")
-        except ConnectionRefusedError:
+        except ConnectionRefusedError as error:
             send("alert or fallback")
             if interrupted:
                 providers.interrupt()
             if wrapped:
-                raise LookupError("not paid") from None
+                raise LookupError("not paid") from error
             raise
 
     providers.down("a")
     # A replayed error uses up no try, so that run needs only one.
-    assert await log.run(task(pay, Retry(max_attempts=2 - interrupted, delay=0))) == "a"
-    assert warns_of_resend(warned)
+    question = await question_of(
+        log, pays := task(pay, Retry(max_attempts=2 - interrupted, delay=0), key="k")
+    )
+    assert providers.requests == {"a": 1, "alert or fallback": 1}
+    await answer(log, "approve", question)
+    assert await log.run(pays) == "a"
 
 
 @pytest.mark.parametrize("step", [alert, lambda: fact("now", int), lambda: blocking.sleep("nap", 1.1)])
@@ -596,35 +605,6 @@ async def test_an_alert_fact_or_sleep_after_a_caught_error_records_no_refusal(
         assert await run.result() == "a"
     assert not any(mark.key.startswith("refusal/") for mark in (await log.run_service.stored(run.id)).marks)
     assert step is alert or "an earlier attempt recorded" in str(warned.pop().message)
-
-
-ENDS = {
-    "own": lambda errors: LookupError(len(errors)),
-    "first": lambda errors: errors[0],
-    "last": lambda errors: errors[-1],
-    "group": lambda errors: ExceptionGroup("unsent", errors),
-}
-
-
-@pytest.mark.parametrize("names", ["abcd", "abc"])
-@pytest.mark.parametrize("end", ENDS)
-async def test_a_loop_that_collects_errors_sends_each_item_with_its_second_try(
-    log: EffectLog, providers: Providers, warned: list[Any], end: str, names: str
-) -> None:
-    def mail_all() -> None:
-        errors = []
-        for name in names:
-            try:
-                send(name)
-            except ConnectionRefusedError as error:
-                errors.append(error)
-        if errors:
-            raise ENDS[end](errors)
-
-    providers.down("a", "c")
-    await log.run(task(mail_all, Retry(max_attempts=2, delay=0)))
-    assert sorted(providers.applied) == [*names]
-    assert warns_of_resend(warned) == (end != "group")
 
 
 async def test_a_task_that_gives_up_on_a_replayed_error_is_not_restarted(
@@ -657,17 +637,16 @@ async def test_replayed_errors_allow_no_more_requests_than_max_attempts(
                 errors.append(error)
 
         await asyncio.gather(*map(mail, "ab"))
-        await asyncio.create_task(send_async("report"))
+        alert()
         raise errors[0]
 
     providers.down(*"ab" * 20)
     with pytest.raises(RunFailed):
         await log.run(task(mail_all, Retry(max_attempts=3, delay=0)))
     assert max(providers.requests.values()) <= 3
-    assert warns_of_resend(warned)
 
 
-async def test_a_run_that_is_undone_has_no_resend_to_warn_of(log: EffectLog, providers: Providers) -> None:
+async def test_a_run_that_is_undone_sends_no_replaced_effect(log: EffectLog, providers: Providers) -> None:
     providers.down("a")
     with pytest.raises(RunFailed, match="ZeroDivisionError"):
         await log.run(task(lambda: (fail_over("a", "b"), 1 / 0), Retry(max_attempts=1), on_failure="undo"))
@@ -764,48 +743,6 @@ async def test_a_run_that_fails_by_its_child_after_a_failed_fail_over_keeps_no_m
     async with log.worker(tasks=[parent, child]):
         run = await log.enqueue(parent)
         assert (await reached(run, "failed")).marks == ()
-
-
-async def test_an_effect_that_an_earlier_build_has_applied_since_is_not_replaced(
-    log: EffectLog, providers: Providers
-) -> None:
-    def pay() -> str:
-        if current_attempt().number == 2:
-            attempt_or_none().errors.refusals = None  # As in 0.2.
-        with suppress(ConnectionRefusedError):
-            return (send("a"), providers.interrupt("paid"))[0]
-        with suppress(ConnectionRefusedError):
-            return send("b")
-        providers.interrupt("both down")
-        raise AssertionError
-
-    providers.down("a", "b")
-    assert (await log.run(task(pay)), providers.applied) == ("a", ["a"])
-
-
-@pytest.mark.parametrize(("found", "paid"), [(NotApplied(), "b"), (Applied("a"), "a")])
-async def test_a_look_up_decides_the_way_after_an_earlier_build_has_left_a_doubt(
-    log: EffectLog, providers: Providers, found: Applied | NotApplied, paid: str
-) -> None:
-    contract = Destination("fail-over/a", retention=3600, settle=0)
-
-    @effect(key="a", not_applied=ConnectionRefusedError, in_doubt=lambda: found, destination=contract)
-    def ask_a() -> str:
-        return providers.request("a")
-
-    def pay() -> str:
-        if current_attempt().number == 2:
-            attempt_or_none().errors.refusals = None  # As in 0.2.
-        with suppress(ConnectionRefusedError):
-            return ask_a()
-        with suppress(ConnectionRefusedError):
-            return send("b")
-        providers.interrupt("both down")
-        return send("b")
-
-    providers.errors.update(a=[ConnectionRefusedError(), TimeoutError()], b=[ConnectionRefusedError()])
-    assert (await log.run(task(pay)), providers.requests["a"]) == (paid, 2)
-    assert providers.applied == (["b"] if paid == "b" else [])
 
 
 # --- A refusal of an effect in doubt ------------------------------------------------------------------------

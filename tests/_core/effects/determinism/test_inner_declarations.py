@@ -49,7 +49,7 @@ def holding(name: str, *kinds: bool) -> Any:
             effects[0]()
             raise
 
-    return task(pay, "caller", key="order", on_divergence="hold")
+    return task(pay, "caller", key="order")
 
 
 async def test_a_collected_alert_does_not_hold_the_retry(
@@ -88,13 +88,3 @@ async def test_an_alert_does_not_hold_the_retry_although_a_live_fallback_has_its
     await fail_and_collect(log, pays := holding(name, True), name, left=1)
     await log.run(pays)
     assert providers.applied == ["notify", "a"]
-
-
-async def test_a_process_that_has_not_called_the_inner_alert_holds_the_retry(
-    log: EffectLog, providers: Providers, name: str
-) -> None:
-    await fail_and_collect(log, pays := holding(name, True), name)
-    registry.recent_alerts.clear()
-    with pytest.raises(RunHeld):
-        await log.run(pays)
-    assert providers.applied == ["notify"]

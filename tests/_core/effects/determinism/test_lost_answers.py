@@ -79,8 +79,8 @@ async def test_a_caught_lost_answer_is_not_replayed_as_a_refusal(
         providers.interrupt()
 
     providers.errors["a"] = [ConnectionResetError(), ConnectionRefusedError()]
-    with pytest.raises(RunHeld, match="is in doubt"):
-        await log.run(task(pay, on_divergence="hold"))
+    with pytest.warns(EffectLogWarning, match="caught-doubt"):
+        await log.run(task(pay))
     assert providers.requests == {"a": 2, "b": 1}
 
 
@@ -112,14 +112,15 @@ class Answered(Exception):
         self.status_code = status
 
 
-async def test_only_an_answer_about_the_operation_is_final(log: EffectLog, providers: Providers) -> None:
+async def test_no_final_error_of_a_resend_starts_a_fallback(log: EffectLog, providers: Providers) -> None:
     pay = failing_over(charging("final", Answered), Answered)
     providers.errors["a"] = [TimeoutError(), Answered(503), Answered(429), Answered(402)]
     for _ in range(3):
         with pytest.raises(RunFailed, match="TimeoutError"):
             await log.run(pay)
-    with pytest.warns(EffectLogWarning, match="an earlier request got no answer"):
-        assert await log.run(pay) == "b"
+    with pytest.raises(RunHeld):
+        await log.run(pay)
+    assert providers.requests == {"a": 4}
 
 
 @pytest.mark.parametrize("final", [LookupError, ()])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import asyncio
 import logging
 import re
 import textwrap
@@ -64,56 +63,38 @@ class Lost(TimeoutError):
 class Program:
     """An example as a task, with the names that the package's docstring defines."""
 
-    def __init__(self, example: str, options: str, folder: Path) -> None:
+    def __init__(self, example: str, options: str) -> None:
         self.events: dict[int, list[str]] = defaultdict(list)
         self.requests: Counter[str] = Counter()
         self.attempt = 0
-        self.limit: asyncio.Timeout | None = None
-        self.answer = asyncio.Event()
         self.names = self._effects() | {
             **{kind.__name__: kind for kind in (Refused, Declined, Lost)},
-            **{name: getattr(self, name) for name in ("begin", "attempt_to", "crash", "too_late")},
-            "asyncio": asyncio,
+            **{name: getattr(self, name) for name in ("begin", "attempt_to", "crash")},
         }
-        # In a file, because one rule reads the source.
-        path, kind = folder / "example.py", "async def" if "await " in example else "def"
-        source = f"{kind} body(card):\n    first = begin()\n{textwrap.indent(example, '    ')}\n"
-        path.write_text(source, encoding="utf-8")
-        exec(compile(source, path, "exec"), self.names)
+        exec(f"def body(card):\n    first = begin()\n{textwrap.indent(example, '    ')}\n", self.names)
         given = eval(f"dict({options})", {"Retry": Retry})
+        self.card = given.pop("card", "visa")
         self.by_caller = "ignore" in given
         if not self.by_caller:
             given["retry"] = replace(given.get("retry", Retry()), delay=0)
         self.task = durable_task(key="order", name=uuid.uuid4().hex, **given)(self.names["body"])
 
     def _effects(self) -> dict[str, Any]:
-        def declared(**options: Any) -> Any:
+        def declared() -> Any:
             usual = {"in_doubt": "resend", "not_applied": Refused, "final": Declined, "ignore": "errors"}
-            return effect(lambda key="alert", *_, **__: key, name=uuid.uuid4().hex, **usual | options)
+            return effect(lambda key, *_, **__: key, name=uuid.uuid4().hex, **usual)
 
-        def send(key: str = "alert", *errors: type[Exception], card: str = "") -> None:
-            operation_id()
+        def read(key: str, *errors: type[Exception]) -> None:
             self.note(f"sends {place.get().key}")
             self.requests[key] += 1
             if self.requests[key] <= len(errors):
                 raise errors[self.requests[key] - 1]
 
-        async def send_async(key: str, *errors: type[Exception]) -> None:
-            send(key, *errors)
-            if self.limit is not None and not self.limit.expired():
-                self.limit.reschedule(0)
-                await self.answer.wait()
+        def send(key: str, *errors: type[Exception], card: str = "") -> None:
+            operation_id()
+            read(key, *errors)
 
-        def child(key: str) -> None:
-            self.names["send"](key)
-
-        return {
-            "send": declared()(send),
-            "send_async": declared()(send_async),
-            "send_held": declared(in_doubt="hold")(send),
-            "alert": declared(after_doubt=True)(send),
-            "child": durable_task(key="{key}", name=uuid.uuid4().hex)(child),
-        }
+        return {"send": declared()(send), "read": declared()(read)}
 
     def begin(self) -> bool:
         self.attempt = current_attempt().number
@@ -134,33 +115,25 @@ class Program:
             attempt.release_when_quiet()
             attempt.check_open()
 
-    async def too_late(self, call: Any) -> None:
-        """Let a time limit expire during the call's request, which returns just afterwards."""
-        attempt: Any = attempt_or_none()
-        try:
-            async with asyncio.timeout(None) as self.limit:
-                await asyncio.gather(call)
-        except TimeoutError:
-            self.answer.set()
-            while not attempt.has_returned("a"):
-                await asyncio.sleep(0)
-            raise
-
     def note(self, event: str) -> None:
         self.events[self.attempt].append(event)
 
-    async def run(self, log: EffectLog, *, rejects: bool) -> str:
-        """Execute the run to its end, and say what happened as the examples do."""
-        for card in ("visa", "amex") if self.by_caller else ("visa",):
-            try:
+    async def call(self, log: EffectLog, card: str, verb: str) -> None:
+        try:
+            await log.run(self.task, card)
+        except RunHeld:
+            self.note("is held")
+            if verb:
+                (question,) = await log.list_questions()
+                await getattr(log, verb)(question.run_id, question.effect_key, by="Ada")
+                self.events[self.attempt][-1] += f". A person {verb}s"
                 await log.run(self.task, card)
-            except RunHeld:
-                self.note("is held")
-                if rejects:
-                    (question,) = await log.list_questions()
-                    await log.reject(question.run_id, question.effect_key, by="Ada")
-                    self.events[self.attempt][-1] += ". A person rejects"
-                    await log.run(self.task, card)
+
+    async def run(self, log: EffectLog, *, verb: str) -> str:
+        """Execute the run to its end, and say what happened as the examples do."""
+        for card in ("visa", "amex") if self.by_caller else (self.card,):
+            try:
+                await self.call(log, card, verb)
             except RunFailed as failed:
                 record = await (await log.get_run(failed.run_id)).record()
                 error = record.error.type.rpartition(".")[2]
@@ -171,8 +144,8 @@ class Program:
         return " ".join(f"Attempt {n} {', '.join(self.events[n]) or 'sends nothing'}." for n in numbers)
 
 
-async def outcome(example: str, options: str, folder: Path, *, rejects: bool = False) -> str:
-    program, logger = Program(example, options, folder), logging.getLogger("effectlog")
+async def outcome(example: str, options: str, folder: Path, *, verb: str) -> str:
+    program, logger = Program(example, options), logging.getLogger("effectlog")
 
     def note_logged(record: logging.LogRecord) -> bool:
         """A warning that a process has issued before is only logged."""
@@ -186,7 +159,7 @@ async def outcome(example: str, options: str, folder: Path, *, rejects: bool = F
         logger.addFilter(note_logged)
         try:
             async with EffectLog(folder / "store.db") as log:
-                return await program.run(log, rejects=rejects)
+                return await program.run(log, verb=verb)
         finally:
             logger.removeFilter(note_logged)
 
@@ -195,13 +168,20 @@ async def outcome(example: str, options: str, folder: Path, *, rejects: bool = F
 async def test_an_example_of_a_rule_does_what_its_comment_says(
     example: str, options: str, claim: str, tmp_path: Path
 ) -> None:
-    assert await outcome(example, options, tmp_path, rejects="rejects" in claim) == claim
+    verb = "".join(re.findall(r"A person (\w+)s\.", claim))
+    assert await outcome(example, options, tmp_path, verb=verb) == claim
 
 
-@pytest.mark.parametrize("module", sorted(DOCSTRINGS.keys() - {"__init__"}))
+def test_the_rule_stands_once_and_names_each_module() -> None:
+    assert {name.partition("-")[0] for name in EXAMPLES} == {"__init__", "tries"}
+    assert [
+        one for one in DOCSTRINGS.keys() - {"__init__"} if f"``{one}.py``" not in DOCSTRINGS["__init__"]
+    ] == []
+
+
+@pytest.mark.parametrize("module", ["__init__", "tries"])
 def test_each_rule_of_determinism_has_a_short_example_with_a_claim(module: str) -> None:
     numbers = re.findall(r"^(\d+)\. ", DOCSTRINGS[module], re.MULTILINE)
-    assert f"``{module}.py``" in DOCSTRINGS["__init__"]
     assert numbers == [str(number + 1) for number in range(len(numbers))] != []
     for example in (EXAMPLES[f"{module}-{number}"] for number in numbers):
         assert CLAIM.search(example)

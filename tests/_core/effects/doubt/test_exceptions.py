@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 import stripe
 import tenacity
-from support.allowed_warnings import allows
 
 from effectlog import (
     EffectFailed,
     EffectLog,
     Retry,
     RunFailed,
+    RunHeld,
     current_attempt,
     durable_task,
     effect,
@@ -247,18 +247,12 @@ async def test_a_final_stripe_decline_is_a_card_error_at_first_and_on_replay(
     assert [attempt.outcome for attempt in (await run.record()).attempts] == ["error", "succeeded"]
 
 
-@allows("final-after-doubt")
-async def test_a_final_error_after_a_lost_answer_keeps_the_doubt_as_evidence(
-    log: EffectLog, play: Any
-) -> None:
+async def test_a_final_error_after_a_lost_answer_holds_the_effect(log: EffectLog, play: Any) -> None:
     play(LOST, DeclinedError(402, "no money"))
-    async with log.worker():
-        run = await log.enqueue(thrice, "resend", False)
-        with pytest.raises(RunFailed, match="no money"):
-            await run.result(timeout=20)
-    (found,) = (await run.record()).effects
-    assert found.final
-    assert "1 earlier request(s) had no outcome" in found.evidence
+    with pytest.raises(RunHeld) as held:
+        await log.run(thrice, "resend", False)
+    (found,) = (await (await log.get_run(held.value.run_id)).record()).effects
+    assert (found.in_doubt, found.final, found.requests) == (True, False, 2)
 
 
 async def test_a_hold_does_not_wait_for_the_effects_own_retry_first(

@@ -295,7 +295,9 @@ async def test_a_timeout_around_a_wrongly_resolved_effect_sends_no_fallback(
     assert sent == ["charge"]
 
 
-async def test_a_fail_over_keeps_its_branch_if_an_answer_is_corrected_mid_attempt(log: EffectLog) -> None:
+async def test_a_replaced_effect_is_not_sent_unasked_if_an_answer_is_corrected_mid_attempt(
+    log: EffectLog,
+) -> None:
     errors = [ConnectionRefusedError(), TimeoutError()]
 
     @effect(key="a", not_applied=ConnectionRefusedError, in_doubt="hold")
@@ -316,7 +318,7 @@ async def test_a_fail_over_keeps_its_branch_if_an_answer_is_corrected_mid_attemp
     @effect(key="sibling", after_doubt=True)
     async def sibling() -> None:
         """Keep the attempt going until it has acted on the corrected answer."""
-        while "a" not in sent and attempt_or_none().stop is None:
+        while "a" not in sent and not attempt_or_none().journal.earlier_steps.waiting:
             await asyncio.sleep(0.01)
 
     @durable_task(name="corrected-beside-a-sibling", retry=Retry(max_attempts=1))
@@ -334,4 +336,5 @@ async def test_a_fail_over_keeps_its_branch_if_an_answer_is_corrected_mid_attemp
             run.record, lambda record: any(one.key == "a" and one.in_doubt for one in record.effects)
         )
         await log.resolve(run.id, "a", NotApplied(), by="ann")
-        assert await run.result(20) == "paid at the second call"
+        (question,) = await eventually(log.list_questions)
+    assert (question.effect_key, "a" in sent) == ("a", False)
