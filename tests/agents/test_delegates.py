@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from support.allowed_warnings import allows
 from support.scripted_agents import AT_ONCE, CURRENT, held, resumed, scripted, talk, twice
 
 from effectlog import EffectLogWarning, current_attempt, durable_task, operation_id
@@ -64,6 +65,7 @@ async def test_concurrent_delegates_keep_their_records_in_any_order(kind, log):
     assert (len(paid), inner.requests) == (2, 4)
 
 
+@allows("caught-doubt")
 async def test_a_delegate_that_failed_halfway_is_not_repeated_without_approval(kind, log):
     inner, paid = payer(kind, fails_at={2})
 

@@ -1,9 +1,8 @@
 """Danger: a guard in front of effectlog decides otherwise on replay, and a call is sent under a new key."""
 
 import pytest
-from support.allowed_warnings import allows
 from support.hidden_keys import is_hidden
-from support.scripted_agents import AT_ONCE, CURRENT, held, resumed, scripted, twice
+from support.scripted_agents import held, resumed, scripted, twice
 
 from effectlog import EffectLogWarning, current_attempt, durable_task, effect
 from effectlog._core.effects.determinism import divergence
@@ -70,18 +69,17 @@ def guarded(kind, tool, decisions, rules=None):
 
 @pytest.mark.parametrize("tool", [plain, keyed, small, task], ids=lambda tool: tool.__name__)
 @pytest.mark.parametrize(("answer", "sent"), [("approve", ["B", "A"]), ("reject", ["B"])])
-@allows("another-way")
 async def test_a_new_call_in_a_passed_step_needs_approval(kind, log, tool, answer, sent):
     agent = guarded(kind, tool, {(1, "A"): None})
     asked = await held(log, twice)
     (question,) = await log.list_questions()
-    assert f"/1.1/{tool.__name__}? An earlier attempt passed this step" in question.text
+    assert "Applied: " in question.text
+    assert tool is task or f"/1.1/{tool.__name__}? An earlier attempt passed this step" in question.text
     assert SENT == ["B"]
     await getattr(log, answer)(*asked, by="ann")
     assert (await resumed(log, twice), SENT, agent.requests) == ("done", sent, 3)
 
 
-@allows("another-way")
 async def test_a_harmless_call_needs_none(kind, log):
     guarded(kind, plain, {(1, "A"): None}, {"plain": "resend"})
     await log.run(twice, "help")
@@ -98,37 +96,41 @@ async def test_a_call_whose_arguments_are_changed_once_keeps_its_record(kind, lo
 async def test_the_next_call_needs_approval_if_a_call_that_was_made_is_blocked_now(kind, log):
     guarded(kind, plain, {(2, "A"): None}).fails_at = {2}
     await log.reject(*await held(log), by="ann")
-    with pytest.warns(EffectLogWarning, match="did not call effects"):
-        await resumed(log)
+    await resumed(log)
     assert SENT == ["A"]
 
 
-async def test_a_new_run_in_a_passed_step_causes_a_warning_and_a_replayed_one_does_not(kind, log):
+async def test_a_new_run_in_a_passed_step_needs_approval_if_a_later_call_has_acted(kind, log):
     def queues(order: str) -> str:
         return log.sync.enqueue(task.with_options(idempotency_key=tool_call_key()), order).id
 
     guarded(kind, queues, {(1, "A"): None}, {"queues": "unrecorded"})
-    with pytest.warns(EffectLogWarning) as caught:
+    asked = await held(log, twice)
+    assert len(await log.list_runs(task=task)) == 1
+    await log.approve(*asked, by="ann")
+    assert (await resumed(log, twice), len(await log.list_runs(task=task))) == ("done", 2)
+
+
+async def test_a_new_run_in_a_passed_step_causes_a_warning_otherwise(kind, log):
+    def queues(order: str) -> str:
+        return order == "A" and log.sync.enqueue(task.with_options(idempotency_key=tool_call_key()), order).id
+
+    guarded(kind, queues, {(1, "A"): None}, {"queues": "unrecorded"})
+    with pytest.warns(EffectLogWarning, match="without approval") as caught:
         await log.run(twice, "help")
-    assert "without approval" in str(caught[-1].message)
-    assert [one.filename for one in caught if "takes another way" not in str(one.message)] == [__file__]
-    assert all(is_hidden("/1.1/queues", one.message) for one in caught)
+    assert [(one.filename, is_hidden("/1.1/queues", one.message)) for one in caught] == [(__file__, True)]
 
 
-@durable_task(retry=AT_ONCE, on_divergence="hold")
-async def careful(prompt: str) -> str:
-    return await CURRENT[0].run(prompt)
+@pytest.fixture(autouse=True)
+def _impatient(monkeypatch):
+    monkeypatch.setattr(divergence, "_BEFORE_ASKING", 0.05)  # A framework's own tasks look like work.
 
 
 @pytest.mark.parametrize("tool", [plain, keyed], ids=lambda tool: tool.__name__)
-async def test_another_way_is_held_at_the_tool_call_and_not_at_the_model_request(
-    kind, log, tool, monkeypatch
-):
-    monkeypatch.setattr(divergence, "_BEFORE_ASKING", 0.05)  # A framework's own tasks look like work.
+async def test_another_way_is_held_at_the_tool_call_and_not_at_the_model_request(kind, log, tool):
     guarded(kind, tool, {(2, "A"): None}).fails_at = {2}
-    run_id, key = await held(log, careful)
+    run_id, key = await held(log)
     assert key.endswith(("/2.1/plain", "pay:B"))
     await log.reject(run_id, key, by="ann")
-    with pytest.warns(EffectLogWarning, match="did not call effects"):
-        assert await resumed(log, careful) == "done"
+    assert await resumed(log) == "done"
     assert SENT == ["A"]

@@ -307,7 +307,7 @@ async def test_a_fallback_agent_refunds_once(kind, log, clock, server, providers
 
 
 @on_sqlite
-@allows("not-called", "caught-doubt")
+@allows("caught-doubt")
 async def test_a_fallback_agent_that_gets_no_answer_replaces_nothing(kind, log, clock, server):
     with model_server(clock.wall) as other:
         first, second = asking(kind, server), asking(kind, other, name="second")
@@ -346,9 +346,7 @@ async def test_the_next_call_of_a_task_with_ignore_asks_again_for_a_loops_failed
 
 
 @on_sqlite
-@pytest.mark.parametrize(
-    "shape", [pytest.param("except", marks=allows("not-called")), "finally", "gather", "task group"]
-)
+@pytest.mark.parametrize("shape", ["except", "finally", "gather", "task group"])
 async def test_another_step_beside_the_error_doesnt_make_it_last(kind, log, clock, server, providers, shape):
     ask = asking(kind, server)
 

@@ -4,6 +4,7 @@ import socket
 from types import SimpleNamespace
 
 import pytest
+from support.providers import question_of
 from support.scripted_agents import AT_ONCE, CURRENT, held, resumed, scripted, talk
 
 from effectlog import (
@@ -96,8 +97,8 @@ async def test_a_skipped_tool_call_counts_as_a_step_although_no_decorator_declar
 
     agent = offering(kind) if step == "model" else scripted(kind, [("by_card", {})]).build([by_card])
     agent.fails_at = set()
-    with pytest.warns(EffectLogWarning, match=f"to effect 'invoice'.* applied effect '[^']*/{step}', so"):
-        assert await log.run(by_agent_or_invoice, "help") == "invoiced"
+    question = await question_of(log, by_agent_or_invoice, "help")
+    assert (question.effect_key, question.missed.endswith(f"/{step}'")) == ("invoice", True)
 
 
 def test_servers_are_found_in_settings_but_not_in_a_tools_schema():

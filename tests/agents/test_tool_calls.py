@@ -2,6 +2,7 @@
 
 import asyncio
 import uuid
+from contextlib import suppress
 
 import pytest
 from pydantic import BaseModel
@@ -379,7 +380,7 @@ async def test_no_fault_at_any_record_repeats_a_call(kind):
     assert any("ship" in result.fault for result in report.results)
 
 
-async def test_a_tool_that_fails_over_warns_before_its_first_effect_is_sent_again(kind, log):
+async def test_a_tool_that_fails_over_stays_with_its_fallback(kind, log):
     def notify(order: str) -> str:
         try:
             return mail(order)
@@ -388,7 +389,20 @@ async def test_a_tool_that_fails_over_warns_before_its_first_effect_is_sent_agai
 
     LOSE.append(ConnectionRefusedError())
     scripted(kind, [("notify", {"order": "A"})]).build([notify], {"notify": "unrecorded"})
-    with pytest.warns(EffectLogWarning) as warned:
-        await log.run(talk, "help")
-    assert "takes another way: it goes on to effect 'mail:A'" in str(warned[0].message)
-    assert "final=" in str(warned[0].message)
+    assert await log.run(talk, "help") == "done"
+    (record,) = await log.list_runs()
+    mails = {one.key: (one.state, one.requests) for one in record.effects if one.key.startswith("mail:")}
+    assert mails == {"mail:A": ("failed", 1), "mail:A by post": ("completed", 1)}
+
+
+async def test_a_tool_that_goes_on_from_a_doubt_has_it_resent_before_the_model_hears(kind, log):
+    def notify(order: str) -> str:
+        with suppress(TimeoutError):
+            mail(order)
+        return effect(key="look", name="tools.look", in_doubt="resend")(lambda: "seen")()
+
+    LOSE.append(TimeoutError())
+    scripted(kind, [("notify", {"order": "A"})]).build([notify], {"notify": "unrecorded"})
+    assert await log.run(talk, "help") == "done"
+    (record,) = await log.list_runs()
+    assert [(one.state, one.requests) for one in record.effects if one.key == "mail:A"] == [("completed", 2)]

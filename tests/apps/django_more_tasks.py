@@ -62,8 +62,8 @@ def enqueue_then_fail():
     with transaction.atomic():
         describe.enqueue("twice")
     describe.enqueue("twice")
+    enqueue(note, "in each attempt")
     if current_attempt().number == 1:
-        enqueue(note, "only in the first attempt")
         raise ValueError("once")
     enqueue(note, "only in the second attempt")
 

@@ -9,7 +9,7 @@ import signal
 import sys
 
 from effectlog import EffectLog, Retry, RunHeld, durable_task, effect, operation_id
-from effectlog.destinations import STRIPE
+from effectlog.destinations import IDEMPOTENT, STRIPE
 
 STORE, URL, HOW = sys.argv[1:]
 
@@ -38,7 +38,7 @@ def refund(intent: str) -> str:
     return made.id
 
 
-@effect(key="last words", in_doubt="resend")
+@effect(key="last words", destination=IDEMPOTENT.replace(settle=0))
 def last_words() -> None:
     die_if("refused")
 

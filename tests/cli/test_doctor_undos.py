@@ -6,10 +6,11 @@ from contextlib import suppress
 
 import pytest
 
-from effectlog import Retry, RunFailed, current_log, durable_task, effect
+from effectlog import Destination, Retry, RunFailed, current_log, durable_task, effect, operation_id
 
 ERRORS = {"refused": LookupError, "down": ConnectionRefusedError, "lost": TimeoutError}
 DECLARED = {"in_doubt": "resend", "final": LookupError, "not_applied": ConnectionRefusedError}
+FIRM = Destination("firm", key_field="Idempotency-Key", retention=3600, settle=0)
 ONE_TRY = Retry(max_attempts=1, delay=0)
 troubles: dict[str, list[str]] = {}
 """What becomes of the next requests for each thing."""
@@ -30,8 +31,9 @@ async def give_back(what: str) -> None:
     request(f"undo {what}")
 
 
-@effect(key="hire:{what}", undo=give_back, retry=Retry(max_attempts=2, delay=0), **DECLARED)
+@effect(key="hire:{what}", destination=FIRM, undo=give_back, retry=Retry(max_attempts=2, delay=0), **DECLARED)
 async def hire(what: str) -> None:
+    operation_id()
     request(what)
 
 

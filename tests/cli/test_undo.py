@@ -10,7 +10,7 @@ import pytest
 from support.allowed_warnings import allows
 from support.on_each_store import reached
 
-from effectlog import EffectLog, Retry, RunFailed, durable_task, effect, sleep
+from effectlog import Destination, EffectLog, Retry, RunFailed, durable_task, effect, operation_id, sleep
 from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.ui import asgi
@@ -34,8 +34,12 @@ async def cancel_booking(what: str) -> None:
         raise TimeoutError
 
 
-@effect(key="book:{what}", final=LookupError, undo=cancel_booking)
+AGENCY = Destination("agency", key_field="Idempotency-Key", retention=3600, settle=0)
+
+
+@effect(key="book:{what}", destination=AGENCY, final=LookupError, undo=cancel_booking)
 async def book(what: str) -> None:
+    operation_id()
     if "sold out" in lost:
         raise LookupError
     if what in lost:
@@ -119,7 +123,6 @@ async def test_a_doubt_is_named_and_a_late_success_is_shown(terminal) -> None:
 
 
 @pytest.mark.parametrize("reported", [True, False])
-@allows("final-after-doubt")
 async def test_a_request_before_a_final_error_is_undone_if_reported_and_else_named(
     terminal, reported
 ) -> None:

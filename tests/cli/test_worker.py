@@ -9,7 +9,9 @@ from typing import NamedTuple
 
 import pytest
 import shop_app
+from support.on_each_store import asked
 from support.polling import eventually_sync
+from support.providers import answer
 from support.terminal import Terminal
 
 
@@ -89,17 +91,18 @@ class Edit(NamedTuple):
     result: str
     sent: str
     told: tuple[str, ...] = ()
+    is_held: bool = True
 
 
 EDITS = {
-    "an unrelated line": Edit("HERE =", "# A comment.\nLIMIT = 10\n\nHERE =", "abcd", "abcd"),
+    "an unrelated line": Edit("HERE =", "# A comment.\nLIMIT = 10\n\nHERE =", "abcd", "abcd", is_held=False),
     "an effect before": Edit('[send("a"),', '[send("new"), send("a"),', "newabcd", "abnewcd", ("send:a",)),
     "an effect between": Edit(
         '"), send("b")', '"), send("new"), send("b")', "anewbcd", "abnewcd", ("send:b",)
     ),
     "an effect less": Edit(', send("b")', "", "acd", "abcd", ("send:b",)),
-    "another order": Edit('send("a"), send("b")', 'send("b"), send("a")', "bacd", "abcd"),
-    "another key": Edit('"send:{what}"', '"post:{what}"', "abcd", "abcd", ("send:a",)),
+    "another order": Edit('send("a"), send("b")', 'send("b"), send("a")', "bacd", "abcd", is_held=False),
+    "another key": Edit('"send:{what}"', '"post:{what}"', "abcd", "abcd", ("send:a",), is_held=False),
 }
 
 
@@ -130,6 +133,8 @@ async def test_what_was_sent_is_replayed_by_its_key_and_the_rest_follows_the_edi
     with terminal.worker(module="edited") as restarted:
         async with terminal.log() as log:
             run = await log.get_run(run_id)
+            if edit.is_held:
+                await answer(log, "approve", *await asked(run))
             result = await run.result(20)
             record = await run.record()
         restarted.send_signal(signal.SIGTERM)
@@ -137,7 +142,11 @@ async def test_what_was_sent_is_replayed_by_its_key_and_the_rest_follows_the_edi
 
     assert "".join(result) == edit.result
     assert (terminal.folder / "sent").read_text(encoding="utf-8") == edit.sent
-    assert [attempt.outcome for attempt in record.attempts] == ["expired", "succeeded"]
-    assert len(re.findall("WARNING effectlog: (?:run|effect) ", told)) == bool(edit.told), told
+    assert [attempt.outcome for attempt in record.attempts] == [
+        "expired",
+        *["held"] * edit.is_held,
+        "succeeded",
+    ]
+    assert len(re.findall("WARNING effectlog: (?:run|effect) ", told)) == bool(edit.told) + edit.is_held, told
     assert all(f"'{key}'" in told for key in edit.told), told
     assert ("under a new key" in told) == ("post:" in edit.after), told

@@ -9,14 +9,13 @@ from datetime import UTC, datetime, timedelta
 from types import ModuleType
 
 import pytest
-from support.allowed_warnings import allows
 from support.down_provider import provider
 from support.manual import read_page
 from support.moved_time import HOUR, MINUTE
 from support.page_outage import Scene, clock, movable_clock, scene
 from support.snippets import code_blocks
 
-from effectlog import Retry, RunFailed, RunHeld, RunNotFound, durable_task, effect, fact
+from effectlog import Retry, RunHeld, RunNotFound, durable_task, effect, fact
 from effectlog.clients.failures import NOT_SENT
 
 __all__ = ["clock", "movable_clock", "provider", "scene"]
@@ -147,14 +146,10 @@ def providers(refusing: set[str]):
     return pay, paid
 
 
-@allows("another-way")
-@pytest.mark.parametrize(
-    ("options", "error", "expected"), [({}, RunFailed, "ab"), ({"on_divergence": "hold"}, RunHeld, "b")]
-)
-def test_only_hold_keeps_a_retry_from_paying_the_first_provider_too(effect_log, options, error, expected):
+def test_a_retry_does_not_pay_the_first_provider_too(effect_log) -> None:
     pay, paid = providers({"a"})
 
-    @durable_task(key="order", retry=Retry(max_attempts=2, delay=0), **options)
+    @durable_task(key="order", retry=Retry(max_attempts=2, delay=0))
     def sell() -> None:
         try:
             pay("a")
@@ -162,15 +157,15 @@ def test_only_hold_keeps_a_retry_from_paying_the_first_provider_too(effect_log, 
             pay("b")
         raise RuntimeError("database is locked")
 
-    with pytest.raises(error):
+    with pytest.raises(RunHeld):
         sell()
-    assert paid == Counter(expected)
+    assert paid == {"b": 1}
 
 
-def test_hold_also_holds_a_loop_that_catches_refusals_and_then_raises(effect_log) -> None:
+def test_a_loop_that_catches_refusals_and_raises_no_group_is_held(effect_log) -> None:
     pay, paid = providers({"a"})
 
-    @durable_task(key="batch", retry=Retry(max_attempts=2, delay=0), on_divergence="hold")
+    @durable_task(key="batch", retry=Retry(max_attempts=2, delay=0))
     def pay_all() -> None:
         unpaid = []
         for name in "ab":

@@ -156,7 +156,7 @@ class User:
             answer = next(one for one in answers if ("--applied" if was_applied else "--not-applied") in one)
             commands = [re.sub(r"""--applied (JSON|'"..."')""", """--applied '"found-1"'""", answer)]
             self.bank.mend()
-        elif answers := [one for one in commands if f" {'approve' if self.approves else 'reject'} " in one]:
+        elif answers := [one for one in commands if f" {self._answer_to(message)} " in one]:
             commands = answers
         # A listing that only shows the causes is no step.
         if not (commands := [one for one in commands if one.split()[1] not in ("runs", "doubts")]):
@@ -197,12 +197,16 @@ class User:
                 form |= {"choice": "applied" if was_applied else "not_applied", "value": '"found-1"'}
                 self.bank.mend()
             elif label == "Answer":
-                form["answer"] = "approve" if self.approves else "reject"
+                form["answer"] = self._answer_to(page)
             elif label != "Retry":
                 return self.banner(page)
             self.did.append({"Decide": "resolve", "Answer": form.get("answer"), "Retry": "retry"}[label])
             page = self.browse(path, form)
         return self.banner(page) if links else ""
+
+    def _answer_to(self, question: str) -> str:
+        """The question says to reject a request that a refund has replaced."""
+        return "approve" if self.approves and not re.search(r"Applied: .*refund", question) else "reject"
 
     def _in_the_application(self, words: str) -> str | None:
         """Do what needs no command. Return None if a command or a button has to follow."""

@@ -95,15 +95,18 @@ def test_the_fallback_gets_faults_of_its_own(providers: Providers) -> None:
 
 @pytest.mark.gate_runs("down once")
 @pytest.mark.parametrize("down", [0, 1], ids=["up", "down once"])
-def test_it_would_fail_if_no_error_were_replayed(
+def test_it_would_report_a_stop_if_no_error_were_replayed(
     providers: Providers, monkeypatch: pytest.MonkeyPatch, down: int
 ) -> None:
-    monkeypatch.setattr(execute_attempt, "load_refusals", lambda _: None)
-    assert "'send:a' after an earlier attempt went on to effect 'send:b'" in str(matrix(pays, down).problems)
+    monkeypatch.setattr(execute_attempt, "load_errors", lambda _: None)
+    assert "'send:a', because an earlier attempt went on to effect 'send:b'" in str(
+        matrix(pays, down).notices
+    )
 
 
-def test_a_resend_after_the_tasks_own_error_is_reported(providers: Providers) -> None:
-    assert "so both have happened" in str(matrix(stumbles_when_resumed, faults=("crash", "destination down")))
+def test_a_resend_after_the_tasks_own_error_is_not_sent(providers: Providers) -> None:
+    report = matrix(stumbles_when_resumed, faults=("crash", "destination down"))
+    assert {sum(count.accepted for count in one.effects.values()) for one in report.results} == {1}
 
 
 @pytest.mark.slow

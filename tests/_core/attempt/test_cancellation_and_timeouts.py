@@ -13,9 +13,18 @@ from support.allowed_warnings import allows
 from support.executing import executed, outcomes, states
 from support.polling import eventually
 
-from effectlog import EffectLog, EffectLogWarning, Retry, RunFailed, current_attempt, durable_task, effect
+from effectlog import (
+    EffectLog,
+    EffectLogWarning,
+    Retry,
+    RunFailed,
+    RunHeld,
+    current_attempt,
+    durable_task,
+    effect,
+)
 
-pytestmark = allows("caught-doubt", "no-key", "not-called")
+pytestmark = allows("caught-doubt", "no-key")
 
 calls: list[str] = []
 entered = threading.Event()
@@ -195,8 +204,10 @@ async def times_out() -> str:
 
 @pytest.mark.paced
 async def test_a_tasks_timeout_interrupts_its_effect_and_counts_as_an_attempt(log: EffectLog) -> None:
-    record = await executed(log, times_out)
-    assert outcomes(record) == ["timed_out", "succeeded"]
+    with pytest.raises(RunHeld):  # Its second attempt skips the effect in doubt.
+        await log.run(times_out)
+    (record,) = await log.list_runs()
+    assert outcomes(record) == ["timed_out", "held"]
     assert record.effects[0].in_doubt
 
 

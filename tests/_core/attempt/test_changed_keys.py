@@ -19,6 +19,7 @@ from support.allowed_warnings import allows, take_unraised
 from support.hidden_keys import is_hidden
 from support.on_each_store import asked, log, reached, store
 from support.polling import eventually
+from support.providers import answer, question_of
 
 from effectlog import EffectLog, RunFailed
 from effectlog._core.decorators.registry import _tasks
@@ -79,15 +80,23 @@ class Shop:
             await log.run(job)
         return await log.find_run(self.name, "one")
 
-    async def resume(self, log: EffectLog, source: str, key: str) -> Any:
+    async def resume(self, log: EffectLog, source: str, key: str, *, approves: bool = False) -> Any:
+        """With ``approves``, a person must first let the new release skip a recorded effect."""
         job = self.deploy(source, key, first=False).with_options(idempotency_key="one")
         await (await log.find_run(self.name, "one")).retry()
+        if not approves:
+            return await log.run(job)
+        sent, question = [*self.sent], await question_of(log, job)
+        assert self.sent == sent
+        await answer(log, "approve", question)
         return await log.run(job)
 
-    async def rekey(self, log: EffectLog, source: str, old: str, new: str, after: str | None = None) -> Any:
+    async def rekey(
+        self, log: EffectLog, source: str, old: str, new: str, after: str | None = None, **how: bool
+    ) -> Any:
         with self.watching():
             await self.fail(log, source, old)
-            return await self.resume(log, after or source, new)
+            return await self.resume(log, after or source, new, **how)
 
 
 @pytest.fixture
@@ -212,14 +221,13 @@ async def test_a_retry_after_a_conflict_sends_only_the_second_call(log: EffectLo
 
 async def test_a_new_parameter_counts_as_its_default(one_log: EffectLog, shop: Shop) -> None:
     before, after = program("pay(1); pay(1); stop()"), program("return pay(1, 2), pay(1)", "n, part=1")
-    assert await shop.rekey(one_log, before, "'pay:{n}'", "'pay:{n}:{part}'", after) == (2, 1)
+    assert await shop.rekey(one_log, before, "'pay:{n}'", "'pay:{n}:{part}'", after, approves=True) == (2, 1)
 
 
 async def test_a_changed_default_is_another_call(one_log: EffectLog, shop: Shop) -> None:
     before, after = (program("pay(1); stop()", f"n, cents={cents}") for cents in (5, 6))
-    await shop.rekey(one_log, before, "'old:{n}'", "'new:{n}'", after)
+    await shop.rekey(one_log, before, "'old:{n}'", "'new:{n}'", after, approves=True)
     assert shop.sent == [1, 1]
-    assert shop.said("takes another way")
 
 
 async def test_a_default_without_a_fingerprint_is_no_obstacle(one_log: EffectLog, shop: Shop) -> None:
@@ -385,9 +393,9 @@ async def test_equal_fingerprints_that_prove_nothing_drop_no_payment(
     one_log: EffectLog, shop: Shop, reason: str
 ) -> None:
     source, key = APART[reason]
-    await shop.rekey(one_log, source, key, key)
+    await shop.rekey(one_log, source, key, key, approves=True)
     assert len(shop.sent) == 2
-    (warning,) = shop.said("counts as a new operation")
+    warning, *_ = shop.said("counts as a new operation")
     assert reason in str(warning.message)
     assert warning.filename == str(shop.file)
 

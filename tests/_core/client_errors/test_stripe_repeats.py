@@ -241,20 +241,20 @@ def test_a_400_keeps_its_key_until_an_open_request_is_resolved(server: StripeSer
 def with_fallback(
     pay: Callable[[], Any], cheques: list[int], caught: type[Exception] = stripe.StripeError
 ) -> Any:
-    """Return a task whose own error makes the next attempt send the transfer again."""
-    by_cheque = as_effect(lambda: cheques.append(1), key="cheque", destination=None, in_doubt="hold")
+    """Return a task that raises after a fallback which counts as harmless, so that its transfer is resent."""
+    by_cheque = as_effect(lambda: cheques.append(1), key="cheque", destination=None, in_doubt="resend")
 
     def pay_somehow() -> None:
         try:
             pay()
         except caught:
             by_cheque()
+            raise
         raise OSError("the shop's database is down")
 
     return as_task(pay_somehow)
 
 
-@allows("another-way")
 @pytest.mark.parametrize("tries", [1, 2], ids=["before the repeat", "after the repeat"])
 def test_no_new_key_pays_beside_a_fallback(tries: int, server: StripeServer, log: EffectLog) -> None:
     server.fails, cheques = 400, []
@@ -265,7 +265,6 @@ def test_no_new_key_pays_beside_a_fallback(tries: int, server: StripeServer, log
     assert (keys(server), len(server.applied), cheques) == ("a" * 4 * tries, 0, [1])
 
 
-@allows("another-way")
 def test_no_new_key_pays_beside_a_fallback_if_the_effects_key_is_an_enum(
     server: StripeServer, log: EffectLog
 ) -> None:
@@ -278,7 +277,6 @@ def test_no_new_key_pays_beside_a_fallback_if_the_effects_key_is_an_enum(
     assert (keys(server), len(server.applied), cheques) == ("a" * 8, 0, [1])
 
 
-@allows("another-way")
 def test_an_earlier_decision_lets_no_new_key_pay_beside_a_fallback(
     server: StripeServer, log: EffectLog
 ) -> None:
@@ -292,7 +290,6 @@ def test_an_earlier_decision_lets_no_new_key_pay_beside_a_fallback(
     assert "by ann before" in record(log).evidence
 
 
-@allows("another-way")
 def test_a_fallback_takes_back_no_key_that_was_sent(server: StripeServer, log: EffectLog) -> None:
     def pay() -> str:
         server.fails, server.loses = (None, len(server.keys) == 2) if server.keys else (400, 0)
@@ -302,7 +299,6 @@ def test_a_fallback_takes_back_no_key_that_was_sent(server: StripeServer, log: E
     assert (keys(server), len(server.applied)) == ("aabb", 1)
 
 
-@allows("another-way")
 def test_a_fallback_takes_back_no_key_that_a_person_has_given(server: StripeServer, log: EffectLog) -> None:
     server.fails, task = 500, with_fallback(as_effect(lambda: transfer()), [])
     failure(task)
@@ -311,7 +307,6 @@ def test_a_fallback_takes_back_no_key_that_a_person_has_given(server: StripeServ
     assert keys(server) == "ab"
 
 
-@allows("another-way")
 def test_a_fallback_takes_back_no_key_that_a_contract_demands(server: StripeServer, log: EffectLog) -> None:
     bank = Destination("bank", failure_rule="new_key", settle=0)
     pay = as_effect(lambda: transfer(**request_options()), destination=bank, not_applied=stripe.StripeError)
@@ -529,7 +524,9 @@ def test_a_task_that_catches_a_repeated_500_is_not_held(server: StripeServer, lo
 
 
 @allows("caught-doubt")
-def test_a_repeated_500_is_not_replayed_as_a_refusal(server: StripeServer, log: EffectLog) -> None:
+def test_a_repeated_500_stays_in_doubt_although_the_task_has_gone_on(
+    server: StripeServer, log: EffectLog
+) -> None:
     pay = as_effect(lambda: transfer(), retry=Retry(2, delay=0))
     note = as_effect(lambda: None, key="note", destination=None, in_doubt="resend")
 
@@ -540,7 +537,7 @@ def test_a_repeated_500_is_not_replayed_as_a_refusal(server: StripeServer, log: 
 
     server.fails = 500
     as_task(order)()
-    assert (keys(server), record(log).in_doubt, record(log).followed_by) == ("aa", True, None)
+    assert (keys(server), record(log).in_doubt, record(log).followed_by) == ("aa", True, "effect 'note'")
 
 
 def test_a_500_of_v2_gets_no_such_advice(server: StripeServer, log: EffectLog, caplog) -> None:

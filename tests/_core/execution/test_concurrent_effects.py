@@ -7,13 +7,12 @@ import asyncio
 import random
 
 import pytest
-from support.allowed_warnings import allows
+from support.on_each_store import asked, reached
+from support.providers import answer
 from support.worker_processes import Field
 from worker_app import note
 
-from effectlog import EffectLog, EffectState, Retry, Run, durable_task, effect, operation_id
-
-pytestmark = allows("another-way")
+from effectlog import EffectLog, EffectState, Retry, durable_task, effect, operation_id
 
 AGAIN = Retry(max_attempts=30, delay=0.0, jitter=0.0)
 
@@ -107,6 +106,8 @@ async def test_another_winner_after_a_resume_crosses_no_results(log: EffectLog, 
 
     async with log.worker():
         run = await log.enqueue(races)
+        if (record := await reached(run, "held", "succeeded")).state == "held":  # The other side has won.
+            await answer(log, "approve", *record.questions)
         assert await run.result(10) == attempts[-1]
     effects = {record.key: (record.requests, record.result) for record in (await run.record()).effects}
     assert effects.pop("race:left") == (1, "left")
@@ -133,7 +134,7 @@ async def test_ten_effects_at_a_time_each_know_their_own_operation(log: EffectLo
     assert len(set(ids)) == 10
 
 
-async def test_a_body_that_takes_another_branch_finishes_by_key(log: EffectLog) -> None:
+async def test_a_body_that_takes_another_branch_finishes_by_key_once_that_is_approved(log: EffectLog) -> None:
     branches = iter(["heads", "tails"])
 
     @effect(key="side:{side}")
@@ -148,12 +149,9 @@ async def test_a_body_that_takes_another_branch_finishes_by_key(log: EffectLog) 
             raise RuntimeError("toss again")
         return side
 
-    async def execute() -> Run[str]:
-        async with log.worker():
-            run = await log.enqueue(tosses)
-            assert await run.result(10) == "tails"
-        return run
-
-    with pytest.warns(UserWarning, match="side:heads"):
-        run = await execute()
+    async with log.worker():
+        (question,) = await asked(run := await log.enqueue(tosses))
+        assert question.missed == "effect 'side:heads'"
+        await answer(log, "approve", question)
+        assert await run.result(10) == "tails"
     assert [record.key for record in (await run.record()).effects] == ["side:heads", "side:tails"]

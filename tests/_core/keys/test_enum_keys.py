@@ -18,7 +18,6 @@ from effectlog import (
     EffectLog,
     NotApplied,
     RunFailed,
-    RunHeld,
     current_attempt,
     current_log,
     durable_task,
@@ -75,7 +74,7 @@ async def test_the_retry_of_a_batch_needs_no_person(log: EffectLog, providers: P
             raise ExceptionGroup("unsent", errors)
 
     providers.down("card")
-    await log.run(task(pay_all, on_divergence="hold"))
+    await log.run(task(pay_all))
     assert providers.applied == ["wallet", "card"]
 
 
@@ -119,7 +118,7 @@ async def test_a_retry_reaches_its_child(log: EffectLog, providers: Providers, s
         current.interrupt()
         send("receipt")
 
-    await log.run(task(sell, on_divergence="hold"))
+    await log.run(task(sell))
     assert providers.applied[-1] == "receipt"
 
 
@@ -133,11 +132,11 @@ async def test_a_retry_may_skip_a_child_that_has_applied_nothing(
         current.interrupt()
 
     providers.errors["card"] = [PermissionError()]
-    await log.run(task(sell, on_divergence="hold"))
+    await log.run(task(sell))
     assert providers.applied == ["wallet"]
 
 
-async def test_a_fallback_after_a_childs_doubt_needs_approval(log: EffectLog, providers: Providers) -> None:
+async def test_a_fallback_after_a_childs_doubt_is_not_sent(log: EffectLog, providers: Providers) -> None:
     def sell() -> None:
         try:
             pay_by(Way.CARD)
@@ -146,8 +145,8 @@ async def test_a_fallback_after_a_childs_doubt_needs_approval(log: EffectLog, pr
 
     providers.errors["card"] = [TimeoutError(), BrokenPipeError()]
     with pytest.raises(RunFailed):
-        await log.run(sells := task(sell, "caller", key="order", on_divergence="hold"))
-    with pytest.raises(RunHeld):
+        await log.run(sells := task(sell, "caller", key="order"))
+    with pytest.raises(RunFailed, match="BrokenPipeError"):
         await log.run(sells)
     assert (providers.requests, providers.applied) == ({"card": 2}, [])
 
@@ -169,12 +168,16 @@ async def test_a_retry_reaches_its_signal(log: EffectLog, providers: Providers) 
     def sell() -> None:
         if current_attempt().number > 1:
             topped_up()
-        with suppress(TimeoutError):
+        try:
             send("card")
+        except ConnectionRefusedError as error:
+            errors.append(error)
         current_log().sync.send(current_attempt().run_id, "wallet", True, by="Ada")
         topped_up()
-        current.interrupt()
+        if current_attempt().number == 1:
+            raise errors[0]
 
-    providers.errors["card"] = [TimeoutError()]
-    await log.run(task(sell, on_divergence="hold"))
+    errors = []
+    providers.down("card")
+    await log.run(task(sell))
     assert providers.applied == ["card"]

@@ -112,13 +112,12 @@ async def test_a_run_enqueued_without_a_span_resumes_in_the_killed_attempts_trac
     assert {f"0x{span.context.trace_id:032x}" for span in seen.spans} == {exported["context"]["trace_id"]}
 
 
-@allows("another-way")
 async def test_an_owner_that_may_only_be_paused_keeps_its_span(store: str, seen: Seen) -> None:
     """It ends that one itself some day, so what the next worker writes is another, and leads there."""
     own = "00-" + "a" * 32 + "-" + "b" * 16 + "-01"
     async with EffectLog(store) as log:
         run = await log.enqueue(killed_worker.two)
-        ghost = await Ghost(log, run, lease=0.5).begin("killed.two", "killed.second", "second")
+        ghost = await Ghost(log, run, lease=0.5).begin("killed.two", "killed.first", "first")
         trace = json.dumps({"traceparent": own})
         (noted,) = await log.run_service.engine.commit(c.NoteTrace(ghost.fence, trace))
         assert noted == c.Done()

@@ -10,9 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.allowed_warnings import allows
 from support.hidden_keys import is_hidden
+from support.on_each_store import asked
 from support.polling import eventually
+from support.providers import answer
 
 from effectlog import EffectLog, EffectLogWarning, Retry, Run, RunFailed, RunState, durable_task, effect
 from effectlog._core.decorators.registry import _tasks
@@ -207,35 +208,43 @@ def _body(*keys: str, fail: bool = False) -> Any:
     return body
 
 
-async def _redeployed(log: EffectLog, deploy: Any, before: Any, after: Any) -> Run[Any]:
-    """Execute one body until it has failed once, and another one from then on."""
+async def _redeployed(log: EffectLog, deploy: Any, before: Any, after: Any, skips: str = "") -> Run[Any]:
+    """Execute one body until it has failed once, and then another, which a person may let skip steps."""
     task = deploy(before, retry=Retry(delay=0.2, jitter=0.0))
     async with log.worker():
         run: Run[Any] = await log.enqueue(task)
         await eventually(run.record, lambda record: record.error is not None, interval=0.005)
         deploy(after)
+        if skips:
+            (question,) = await asked(run)
+            assert question.missed == skips
+            await answer(log, "approve", question)
         await run.result(10)
     return run
 
 
 @pytest.mark.parametrize(
-    "keys",
-    [("one", "new", "two", "three"), ("two", "three", "one"), ("new", "one", "two")],
+    ("keys", "skips"),
+    [
+        (("one", "new", "two", "three"), "effect 'e:two'"),
+        (("two", "three", "one"), ""),
+        (("new", "one", "two"), "effect 'e:one', effect 'e:two'"),
+    ],
     ids=["added between", "reordered", "added before"],
 )
-@allows("another-way")
 async def test_a_changed_body_replays_by_key_and_runs_only_what_is_new(
-    log: EffectLog, deploy: Any, keys: tuple[str, ...]
+    log: EffectLog, deploy: Any, keys: tuple[str, ...], skips: str
 ) -> None:
     sent.clear()
-    run = await _redeployed(log, deploy, _body("one", "two", fail=True), _body(*keys))
+    run = await _redeployed(log, deploy, _body("one", "two", fail=True), _body(*keys), skips)
     assert await run.result(10) == list(keys)
     assert sorted(sent) == sorted({"one", "two", *keys})
 
 
-async def test_effects_that_the_new_body_no_longer_calls_are_told(log: EffectLog, deploy: Any) -> None:
-    with pytest.warns(EffectLogWarning, match="e:two"):
-        run = await _redeployed(log, deploy, _body("one", "two", fail=True), _body("one"))
+async def test_effects_that_the_new_body_no_longer_calls_keep_their_records(
+    log: EffectLog, deploy: Any
+) -> None:
+    run = await _redeployed(log, deploy, _body("one", "two", fail=True), _body("one"))
     assert [record.key for record in (await run.record()).effects] == ["e:one", "e:two"]
 
 
@@ -248,13 +257,11 @@ async def test_a_changed_key_of_a_shared_name_is_reported_as_a_duplicate(log: Ef
         send_after("x")
 
     with pytest.warns(EffectLogWarning) as seen:
-        await _redeployed(log, deploy, before, after)
-    at_call, at_request = (str(one.message) for one in seen)
+        await _redeployed(log, deploy, before, after, "effect 'changed:x'")
+    at_call = str(seen[0].message)
     assert "another effect has its name" in at_call
     assert "the call is a duplicate" in at_call
-    assert "'template:x', although an earlier attempt may have applied effect 'changed:x'" in at_request
-    assert is_hidden("template:x", at_request)
-    assert is_hidden("changed:x", at_request)
+    assert is_hidden("changed:x", at_call)
 
 
 class DeploysWhileClaiming:

@@ -9,12 +9,14 @@ import os
 import sys
 import warnings
 
-from effectlog import EffectLog, RunHeld, durable_task, effect, operation_id
-from effectlog.destinations import IDEMPOTENT
+from effectlog import Destination, EffectLog, RunHeld, durable_task, effect, operation_id
 
 store, name, *words = sys.argv[1:]
 given = dict(word.split("=") for word in words)
-USUAL = {"destination": IDEMPOTENT.replace(settle=0), "not_applied": ConnectionRefusedError}
+USUAL = {
+    "destination": Destination("shop", key_field="Idempotency-Key", retention=3600, settle=0),
+    "not_applied": ConnectionRefusedError,
+}
 
 
 class Way(str, enum.Enum):  # noqa: UP042 - a StrEnum is formatted as its value, and this is not

@@ -37,7 +37,12 @@ CASES = {
         "best_effort": "ship done",
     },
     "an alert": {"alerts a=lost": "a page failed", "alerts": "a done"},
-    "a group": {"loop a=down b=lost": "a b c failed", "loop": "a b done"},
+    "a group": {"loop a=lost b=down": "a b c failed", "loop": "a b done"},
+    "a group with a doubt after a refusal, which may be its fallback": {
+        "loop a=down b=lost": "a b c failed",
+        "loop answer=approve": "held",
+        "loop": "a b done",
+    },
     "a killed loop": {"loop a=down c=kill": "a b c", "loop": "c a done"},
     "an early return": {
         "guarded mail=down": "charge mail failed",

@@ -269,7 +269,7 @@ async def test_a_concurrent_call_is_not_taken_for_another_way(log, clock, world)
             if isinstance(outcome, Exception):
                 raise outcome
 
-    record = await ended(log, clock, patient(job, on_divergence="hold"))
+    record = await ended(log, clock, patient(job))
     assert (record.state, world.counts) == ("succeeded", {"mail": 3, "ship": 6})
 
 
@@ -336,8 +336,8 @@ async def test_an_inner_task_with_a_look_up_outlasts_an_outage(log, clock, world
 
 
 @on_sqlite
-@pytest.mark.parametrize(("retry", "state"), [("caller", "failed"), ("patient", "succeeded")])
-async def test_the_inner_tasks_of_a_batch_need_their_own_patience(log, clock, world, retry, state):
+@pytest.mark.parametrize("retry", ["caller", "patient"])
+async def test_the_inner_tasks_of_a_batch_are_tried_again(log, clock, world, retry):
     sends = [world.effect("first", ConnectionRefusedError, None), world.effect("second")]
     inner = durable_task(name="inner", key="inner:{number}", retry=retry)(lambda number: sends[number]())
 
@@ -351,7 +351,7 @@ async def test_the_inner_tasks_of_a_batch_need_their_own_patience(log, clock, wo
         if errors:
             raise ExceptionGroup("some have failed", errors)
 
-    assert (await ended(log, clock, patient(batch))).state == state
+    assert (await ended(log, clock, patient(batch))).state == "succeeded"
 
 
 @on_sqlite

@@ -6,15 +6,17 @@ effect. The journal can't tell which it was, so the error that ends the attempt 
 
 from __future__ import annotations
 
+import functools
 import itertools
 import math
 from collections.abc import Iterable, Sequence
+from typing import cast
 
 from effectlog._base.internals.handlers import raised_by_task_group
 from effectlog._base.model import AttemptOutcome, EffectState
 from effectlog._base.user_warnings import logger
 from effectlog._core.attempt.attempt import Attempt
-from effectlog._core.attempt.writes import post_mark
+from effectlog._core.attempt.writes import post_mark, post_note
 from effectlog._core.checks.body_end import warn_of_kept_failure
 from effectlog._core.effects.determinism.earlier_steps import EarlierSteps, branch_mark
 from effectlog._core.effects.determinism.fail_over import CaughtErrors, Failure, LaterStep, Step
@@ -22,7 +24,7 @@ from effectlog._core.effects.determinism.fallbacks import is_time_limit, passed_
 from effectlog._core.effects.determinism.harmless import is_alert, is_harmless
 from effectlog._core.effects.error_fields import as_raised
 from effectlog._core.features.approvals.detours import ask_to_resend, may_ask_to_resend
-from effectlog._core.flow import Flow
+from effectlog._core.flow import Flow, Keys, keys_known_to
 from effectlog.store import mark_forms as forms
 
 LATE = 10
@@ -37,7 +39,7 @@ class _Later:
         self.steps = steps
         self._horizon = max((one.known.horizon for one in steps), default=0)
         self.handled = {key for one in steps for key in one.handled}
-        self._known = self.handled.union(*{one.known.own for one in steps})
+        self._known = {*self.handled, *keys_known_to(one.known for one in steps)}
         self._last = {one.step.name: one.at for one in steps}
 
     def follow(self, error: Failure, *, but: Iterable[str] = ()) -> bool:
@@ -104,7 +106,7 @@ class Resends:
         if self._earlier is None or not old:
             return []
         marks = [(key, mark) for (_, key), mark in forms.FOLLOWED.find(self._attempt.run.marks) if key in old]
-        known = Flow(own=frozenset(key for key, _ in marks))
+        known = Flow(own=functools.reduce(lambda keys, found: (found[0], keys), marks, cast("Keys", None)))
         handled = frozenset(key for key, mark in marks if mark.by)
         return [
             LaterStep(
@@ -134,6 +136,10 @@ class Resends:
             self._caught.recorded.pop(key, None)
             self._caught.mark(key, "lifted", evidence=self._replayed.pop(key).run_id)
         self._has_lifted = bool(lifted)
+        is_batch = not self._behind or self._raised & self._replayed.keys()
+        for key, error in self._replayed.items():
+            if key in self._raised or (is_batch and self._is_in_loop(error)):
+                post_note(attempt, forms.WANTED.id(key))
         return not (lifted & self._behind) - self._caught.new or bool(
             self._caught.new & self._replayed.keys()
         )
@@ -152,11 +158,14 @@ class Resends:
         """Return the steps that are sent again unasked, although later steps may have been applied."""
         failures, later, found = self._caught.failures, self._binding, set()
         items = {failures[key].step.name for key in self._grouped}
-        # ``gather`` raises only the first of its errors.
-        siblings = {failures[key].step.name for key in self._behind if not failures[key].in_body}
+        # ``gather`` raises only the first of its errors. A handler's steps may concern the others too.
+        siblings = {
+            failures[key].step.name for key in self._behind - later.handled if not failures[key].in_body
+        }
         approved, newest = self._approved()
         for key, error in failures.items():
             is_wanted = key in self._behind or (error.step.name in siblings and not error.in_body)
+            is_wanted |= error.step.only_asks and not self._behind  # To ask a model again costs only money.
             if (is_wanted and not later.may_know_of(error)) or newest <= approved.get(key, -1):
                 found.add(key)
             elif key in self._grouped and key not in later.handled and not later.follow(error, but=items):

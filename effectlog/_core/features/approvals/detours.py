@@ -56,7 +56,7 @@ def about_new_step(what: str, applied: Applied, *, in_handler: bool) -> Detour:
         f"{TO_AVOID}{_UNDO} {_HARMLESS}"
         if in_handler
         else f"{TO_AVOID}Call finished effects again, because a replay sends nothing. Keep a "
-        "choice that can change with fact(). In a deploy, add new effects after those that runs have recorded.",
+        "choice or a list of rows with fact(). In a deploy, add new effects after those that runs have recorded.",
     )
 
 
@@ -79,7 +79,8 @@ def about_return(unsent: Sequence[str], applied: Applied) -> Detour:
         applied,
         *([f"Not sent: {named(unsent, _MOST_LISTED)}."] if unsent else []),
         "Approve: nothing is sent, and the run succeeds as it is.",
-        "Reject: the run fails, and nothing is undone. Remove the early return, then retry the run to finish it.",
+        "Reject: the run fails, and nothing is undone. A task that waits for it gets that error. Remove the early "
+        "return, then retry the run to finish it.",
         f"{TO_AVOID}Don't return early, as by 'if order.paid: return'. A replay sends nothing.",
     )
     return Detour(named([*unsent, *(what for what, _ in applied)]), text)

@@ -53,11 +53,11 @@ def group_after_a_fallback(*, cured: bool) -> None:
 def two_lost_answers(*, cured: bool) -> None:
     current.errors.setdefault("c", [TimeoutError()])
     current.errors.setdefault("d", [TimeoutError()])
-    errors = []
+    errors, caught = [], ConnectionRefusedError if cured else TimeoutError
     for provider in "cd":
         try:
             send(provider)
-        except ConnectionRefusedError if cured else TimeoutError as error:
+        except caught as error:
             errors.append(error)
         else:
             return

@@ -7,6 +7,7 @@ import uuid
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from itertools import batched
 from typing import Any
 
 import anyio
@@ -129,6 +130,84 @@ async def test_a_rejected_resend_that_the_task_raises_fails_a_patient_run_at_onc
     assert (current.requests, len((await log.list_runs())[0].attempts)) == ({"ship": 1, "refund": 1}, 3)
 
 
+# --- Concurrent work ----------------------------------------------------------------------------------------
+
+
+async def test_a_fail_over_through_threads_is_not_resent_for_its_siblings_error(log: EffectLog) -> None:
+    async def order(number: str) -> None:
+        with suppress(ConnectionRefusedError):
+            await asyncio.to_thread(send, f"a{number}")
+            return
+        await asyncio.to_thread(send, f"b{number}")
+
+    async def both() -> None:
+        await asyncio.gather(order("1"), order("2"))
+
+    current.down("a1", "a2", "b2")
+    await log.run(task(both))
+    assert (current.requests["a1"], len(current.applied)) == (1, 2)
+
+
+@pytest.mark.parametrize("in_handler", [False, True])
+async def test_a_refund_after_a_nested_gather_holds_the_resend(log: EffectLog, in_handler: bool) -> None:
+    async def by_helper(name: str) -> None:
+        await send_async(name)
+
+    async def order() -> None:
+        try:
+            (error,) = await asyncio.gather(by_helper("ship"), return_exceptions=not in_handler)
+        except ConnectionRefusedError:
+            await asyncio.gather(by_helper("refund"))
+            raise
+        if error:
+            await send_async("refund")
+            raise error
+
+    async def orders() -> None:
+        await asyncio.gather(order())
+
+    current.down("ship")
+    assert (await question_of(log, task(orders))).effect_key == "send:ship"
+    assert current.applied == ["refund"]
+
+
+async def test_a_sibling_that_fails_after_the_refund_has_begun_is_not_resent(log: EffectLog) -> None:
+    begun, refunded = asyncio.Event(), asyncio.Event()
+
+    @effect(key="ship", not_applied=ConnectionRefusedError)
+    async def ship() -> None:
+        begun.set()
+        await refunded.wait()
+        current.request("ship")
+
+    async def save() -> None:
+        await begun.wait()
+        _ = is_first() and 1 / 0
+
+    async def sell() -> None:
+        try:
+            await asyncio.gather(save(), ship())
+        except ZeroDivisionError:
+            await send_async("refund")
+            refunded.set()
+            raise
+
+    current.down("ship")
+    assert (await question_of(log, task(sell))).missed == "effect 'send:refund'"
+    assert current.applied == ["refund"]
+
+
+async def test_concurrent_new_steps_that_skip_the_same_steps_need_one_approval(log: EffectLog) -> None:
+    async def send_unsent() -> None:
+        for rows in batched([row for row in "abcdef" if row not in current.applied], 3, strict=True):
+            await asyncio.gather(*map(send_async, rows))
+            current.interrupt()
+
+    await answer(log, "approve", await question_of(log, sends := task(send_unsent, key="rows")))
+    await log.run(sends)
+    assert current.requests == dict.fromkeys("abcdef", 1)
+
+
 # --- A skipped step -----------------------------------------------------------------------------------------
 
 
@@ -221,6 +300,52 @@ async def test_an_early_return_fails_without_an_undo_and_mended_code_finishes_it
     await (await log.get_run(failed.value.run_id)).retry()
     await log.run(sells)
     assert current.requests == {"charge": 1, "receipt": 2}
+
+
+@pytest.mark.parametrize("mail", [send, mail_by_task], ids=["effects", "inner tasks"])
+@pytest.mark.parametrize("counts", [False, True], ids=["its first error", "a count"])
+async def test_an_early_return_does_not_drop_the_items_that_a_loop_has_raised(
+    log: EffectLog, counts: bool, mail: Any
+) -> None:
+    def sell() -> None:
+        if "charge" in current.applied:
+            return
+        charge()
+        errors = []
+        for name in "abc":
+            try:
+                mail(name)
+            except ConnectionRefusedError as error:
+                errors.append(error)
+        raise LookupError(len(errors)) if counts else errors[0]
+
+    current.down("a", "b")
+    question = await question_of(log, task(sell, PATIENT))
+    assert (question.effect_key, question.missed.count("a'"), question.missed.count("b'")) == (
+        "run:return",
+        1,
+        1,
+    )
+
+
+async def test_an_early_return_after_a_fail_over_is_not_held(log: EffectLog) -> None:
+    current.down("a")
+    await log.run(task(lambda: is_first() and (pay(), 1 / 0)))
+    assert current.requests == {"a": 1, "b": 1}
+
+
+async def test_a_rejected_return_of_a_called_task_does_not_undo_its_caller(log: EffectLog) -> None:
+    guard = [True]
+    inner = task(lambda: None if guard and not is_first() else send("mail"), key="hotel")
+    trip = task(lambda: (charge(), inner())[1], key="trip", on_failure="undo")
+    current.down("mail")
+    await answer(log, "reject", question := await question_of(log, trip))
+    with pytest.raises(RunFailed) as failed:
+        await log.run(trip)
+    guard.clear()
+    for run_id in (question.run_id, failed.value.run_id):
+        await (await log.get_run(run_id)).retry()
+    assert (await log.run(trip), current.applied) == ("mail", ["charge", "mail"])
 
 
 async def test_a_return_that_skips_only_finished_effects_is_not_held(log: EffectLog) -> None:

@@ -7,15 +7,12 @@ import uuid
 from typing import Any
 
 import pytest
-from support.allowed_warnings import allows
 from support.ghost import paused
 from support.on_each_store import log, reached, store
 from support.providers import task
 
 from effectlog import Applied, Destination, EffectLog, NotApplied, Rate, Run, current_attempt, effect
 from effectlog.store import commands as c
-
-pytestmark = allows("another-way")
 
 __all__ = ["log", "store"]
 
@@ -27,7 +24,9 @@ async def interrupted_race(log: EffectLog, bank: Destination, found: object) -> 
     async def slow() -> str:
         raise AssertionError("a cancelled loser sends nothing")
 
-    @effect(key="other:{attempt}", name=f"{bank.name}.other", destination=bank, in_doubt="hold")
+    @effect(
+        key="other:{attempt}", name=f"{bank.name}.other", destination=bank, in_doubt="hold", after_doubt=True
+    )
     async def use_up_the_rate(attempt: int) -> None: ...
 
     async def race() -> str:

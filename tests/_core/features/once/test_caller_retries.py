@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from support.allowed_warnings import allows
 from support.on_each_store import reached
+from support.providers import answer
 
 from effectlog import (
     Applied,
@@ -281,15 +282,27 @@ async def test_a_loop_restarts_it_after_a_wait_for_something_else(log: EffectLog
         assert await run.result() == "sent"
 
 
-async def test_a_call_that_tries_a_recorded_failure_again_warns(log: EffectLog) -> None:
-    async def cleans_up() -> None:
-        try:
-            await order()
-        finally:
-            await send("report")
+async def cleans_up() -> None:
+    try:
+        await order()
+    finally:
+        await send("report")
 
-    outer = task_of(cleans_up)
-    await fail(outer, DOWN())
+
+async def test_a_call_that_raises_a_recorded_failure_restarts_it_once_that_is_approved(
+    log: EffectLog,
+) -> None:
+    await fail(outer := task_of(cleans_up), DOWN())
+    with pytest.raises(RunHeld):
+        await outer()
+    assert sent == ["charge", "mail", "report"]
+    await answer(log, "approve", *await log.list_questions())
+    await outer()
+    assert sent == ["charge", "mail", "report", "mail"]
+
+
+async def test_a_call_that_tries_a_recorded_failure_again_warns_if_no_person_is_asked(log: EffectLog) -> None:
+    await fail(outer := task_of(cleans_up, on_divergence="fail"), DOWN())
     with pytest.warns(EffectLogWarning, match="doesn't restart the failed run") as warned:
         await fail(outer)
     assert ([one.filename for one in warned], sent) == ([__file__], ["charge", "mail", "report"])

@@ -15,6 +15,7 @@ from support.allowed_warnings import allows
 from support.dict_store import Database, DictStore
 from support.on_each_store import asked, reached
 from support.polling import eventually
+from support.providers import answer, question_of
 
 from effectlog import (
     ActionRefused,
@@ -267,21 +268,23 @@ async def test_what_the_body_has_undone_in_part_is_a_question(log: EffectLog) ->
     assert "the run itself made refund:ch_100, with other arguments" in question.text
 
 
-@allows("another-way")
 async def test_a_clean_up_before_the_effect_completed_is_a_question(log: EffectLog) -> None:
     @durable_task(name="undo.cleans up", on_failure="undo", retry=Retry(max_attempts=2, delay=0))
     async def cleans_up() -> None:
         try:
             await book("hotel")
-        except TimeoutError:
+        except KeyError:
             del trouble["hotel"]
             await cancel_booking(Booking("HOTEL"), "hotel")
             raise
         raise RefusedError
 
-    trouble["hotel"] = TimeoutError()
+    trouble["hotel"] = KeyError("code")  # It leaves a doubt, but is no lost answer.
+    await answer(
+        log, "approve", await question_of(log, once := cleans_up.with_options(idempotency_key="trip"))
+    )
     with pytest.raises(RunFailed, match="Its undo has begun"):
-        await log.run(cleans_up)
+        await log.run(once)
     assert done == ["undo hotel", "hotel"]
     (question,) = await log.list_questions()
     assert "the run itself made cancel:HOTEL before this effect completed" in question.text
@@ -499,7 +502,6 @@ async def test_even_a_resendable_doubt_holds_the_run_and_is_undone_if_it_happene
     assert done == (BOTH_UNDONE if happened else ["flight", "undo flight"])
 
 
-@allows("another-way")
 async def test_a_run_goes_on_if_one_of_its_doubts_was_applied(log: EffectLog) -> None:
     @durable_task(name="undo.two doubts", on_failure="undo", retry=ONE_TRY)
     async def two_doubts() -> None:
@@ -514,7 +516,7 @@ async def test_a_run_goes_on_if_one_of_its_doubts_was_applied(log: EffectLog) ->
     await log.resolve(held.value.run_id, "mail", NotApplied(), by="ann")
     await log.resolve(held.value.run_id, "book:hotel", Applied({"code": "HOTEL"}), by="ann")
     await two_doubts.once("me")
-    assert done == ["hotel", "mail"]
+    assert done == ["hotel"]  # The task had gone on without its mail.
 
 
 @pytest.mark.parametrize("happened", [True, False])
