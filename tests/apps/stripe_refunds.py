@@ -4,14 +4,16 @@ It uses only what every released build offers. The SDK is first imported inside 
 itself at the place that DIES names: ``before`` or ``after`` the request, or after it was ``refused``.
 """
 
+import inspect
 import os
 import signal
 import sys
 
 from effectlog import EffectLog, Retry, RunHeld, durable_task, effect, operation_id
-from effectlog.destinations import IDEMPOTENT, STRIPE
+from effectlog.destinations import STRIPE
 
 STORE, URL, HOW = sys.argv[1:]
+HAS_ALERTS = "after_doubt" in inspect.signature(effect).parameters
 
 
 def die_if(place: str) -> None:
@@ -38,7 +40,8 @@ def refund(intent: str) -> str:
     return made.id
 
 
-@effect(key="last words", destination=IDEMPOTENT.replace(settle=0))
+# A kill cuts it off, so only a declaration can make it harmless. The earlier build has none.
+@effect(key="last words", in_doubt="resend", **({"after_doubt": True} if HAS_ALERTS else {}))
 def last_words() -> None:
     die_if("refused")
 

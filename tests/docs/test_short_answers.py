@@ -15,7 +15,7 @@ from support.moved_time import HOUR, MINUTE
 from support.page_outage import Scene, clock, movable_clock, scene
 from support.snippets import code_blocks
 
-from effectlog import Retry, RunHeld, RunNotFound, durable_task, effect, fact
+from effectlog import Retry, RunFailed, RunHeld, RunNotFound, durable_task, effect, fact
 from effectlog.clients.failures import NOT_SENT
 
 __all__ = ["clock", "movable_clock", "provider", "scene"]
@@ -157,7 +157,7 @@ def test_a_retry_does_not_pay_the_first_provider_too(effect_log) -> None:
             pay("b")
         raise RuntimeError("database is locked")
 
-    with pytest.raises(RunHeld):
+    with pytest.raises(RunFailed):
         sell()
     assert paid == {"b": 1}
 

@@ -47,7 +47,7 @@ async def alike(service: RunService, run: StoredRun, named: QuestionRecord) -> l
 def _asks_the_same(
     one: QuestionRecord, own_key: str | None, other: QuestionRecord, its_key: str | None
 ) -> bool:
-    """Compare word for word. Where one names a part of its run key, the other may name that part of its own."""
+    """Compare word for word. Where one names a part of its run key, the other may name its own."""
     ours, theirs = _words(own_key or ""), _words(its_key or "")
     renamed = set(zip(ours, theirs, strict=True)) if len(ours) == len(theirs) else set()
     renamed.add((one.run_id, other.run_id))

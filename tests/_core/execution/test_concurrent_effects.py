@@ -135,7 +135,7 @@ async def test_ten_effects_at_a_time_each_know_their_own_operation(log: EffectLo
 
 
 async def test_a_body_that_takes_another_branch_finishes_by_key_once_that_is_approved(log: EffectLog) -> None:
-    branches = iter(["heads", "tails"])
+    branches = iter(["heads", "tails", "tails"])
 
     @effect(key="side:{side}")
     async def side_effect(side: str) -> str:

@@ -23,11 +23,8 @@ _ALERT = "alert"
 def note_declaration(call: CallState) -> None:
     """Submit the mark of an effect that is declared harmless, ahead of its *started* record."""
     if call.spec.is_harmless:
-        post_note(
-            call.attempt,
-            forms.HARMLESS.id(0, call.call.key),
-            by=_ALERT if call.spec.replaces_nothing else None,
-        )
+        by = _ALERT if call.spec.replaces_nothing else None
+        post_note(call.attempt, forms.HARMLESS.id(0, call.call.key), by=by)
 
 
 def note_keyless(call: CallState, request: Request, effect: EffectRow) -> None:

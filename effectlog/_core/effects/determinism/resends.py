@@ -6,25 +6,22 @@ effect. The journal can't tell which it was, so the error that ends the attempt 
 
 from __future__ import annotations
 
-import functools
-import itertools
 import math
 from collections.abc import Iterable, Sequence
-from typing import cast
+from itertools import filterfalse, takewhile
 
+from effectlog._base.error_info import passed_on
 from effectlog._base.internals.handlers import raised_by_task_group
 from effectlog._base.model import AttemptOutcome, EffectState
-from effectlog._base.user_warnings import logger
 from effectlog._core.attempt.attempt import Attempt
-from effectlog._core.attempt.writes import post_mark, post_note
-from effectlog._core.checks.body_end import warn_of_kept_failure
-from effectlog._core.effects.determinism.earlier_steps import EarlierSteps, branch_mark
+from effectlog._core.attempt.writes import branch_mark, post_mark, post_note
+from effectlog._core.effects.determinism.earlier_steps import EarlierSteps
 from effectlog._core.effects.determinism.fail_over import CaughtErrors, Failure, LaterStep, Step
-from effectlog._core.effects.determinism.fallbacks import is_time_limit, passed_on, raisers
+from effectlog._core.effects.determinism.fallbacks import is_time_limit, raisers
 from effectlog._core.effects.determinism.harmless import is_alert, is_harmless
 from effectlog._core.effects.error_fields import as_raised
 from effectlog._core.features.approvals.detours import ask_to_resend, may_ask_to_resend
-from effectlog._core.flow import Flow, Keys, keys_known_to
+from effectlog._core.flow import keys_known_to, knowing
 from effectlog.store import mark_forms as forms
 
 LATE = 10
@@ -62,15 +59,13 @@ class Resends:
         self._behind = self._raisers(behind)
         """Also the errors in whose handlers the task has raised another, which may have had a fallback."""
         # A task group raises whatever escapes its tasks, which asks for nothing.
-        groups = (
-            one for one in behind if isinstance(one, BaseExceptionGroup) and not raised_by_task_group(one)
-        )
-        self._grouped = self._raisers(passed_on(groups, context=True))
+        groups = (one for one in behind if isinstance(one, BaseExceptionGroup))
+        self._grouped = self._raisers(passed_on(filterfalse(raised_by_task_group, groups), context=True))
         applied = [one for one in self._caught.steps if self._may_be_applied(one.step)] + self._unreached()
         self._all = _Later(applied)
         self._binding = _Later([one for one in applied if not self._is_harmless(one.step)])
         self._doubts = _Later([one for one in self._binding.steps if self._is_in_doubt(one.step.key)])
-        self._replayed = {key: one for key, one in self._caught.failures.items() if self._is_recorded(one)}
+        self.replayed = {key: one for key, one in self._caught.failures.items() if self._is_recorded(one)}
         """The errors that the next attempt would replay."""
         self._waiting: set[str] = set()
         """The items of a group that wait until a later doubt is settled, which may be their fallback's."""
@@ -106,14 +101,10 @@ class Resends:
         if self._earlier is None or not old:
             return []
         marks = [(key, mark) for (_, key), mark in forms.FOLLOWED.find(self._attempt.run.marks) if key in old]
-        known = Flow(own=functools.reduce(lambda keys, found: (found[0], keys), marks, cast("Keys", None)))
-        handled = frozenset(key for key, mark in marks if mark.by)
-        return [
-            LaterStep(
-                Step(one.key, one.what, one.name, is_harmless=one.is_harmless), math.inf, known, handled
-            )
-            for one in self._earlier.ahead_of(old)
-        ]
+        known, handled = knowing(key for key, _ in marks), frozenset(key for key, mark in marks if mark.by)
+        ahead = self._earlier.ahead_of(old)
+        steps = (Step(one.key, one.what, one.name, is_harmless=one.is_harmless) for one in ahead)
+        return [LaterStep(step, math.inf, known, handled) for step in steps]
 
     # --- which errors are no longer replayed ---------------------------------------------------
 
@@ -126,23 +117,22 @@ class Resends:
         if self._lacked_class():
             return False
         attempt, failures = self._attempt, self._caught.failures
-        free = {key for key, one in self._replayed.items() if not self._all.follow(one)}
+        free = {key for key, one in self.replayed.items() if not self._all.follow(one)}
         excused = self._excused() - free
         for key in sorted(excused):
-            if key in self._replayed or self._all.follow(failures[key]):
+            if key in self.replayed or self._all.follow(failures[key]):
                 post_mark(attempt, branch_mark(attempt, forms.COLLECTED, key))
-        lifted = (free | excused | self._to_check(free | excused)) & self._replayed.keys()
+        is_batch = not self._behind or (self._raised & self.replayed.keys()) - free - excused
+        lifted = (free | excused | self._to_check(free | excused)) & self.replayed.keys()
         for key in sorted(lifted):
             self._caught.recorded.pop(key, None)
-            self._caught.mark(key, "lifted", evidence=self._replayed.pop(key).run_id)
+            self._caught.mark(key, "lifted", evidence=self.replayed.pop(key).run_id)
         self._has_lifted = bool(lifted)
-        is_batch = not self._behind or self._raised & self._replayed.keys()
-        for key, error in self._replayed.items():
+        for key, error in self.replayed.items():
             if key in self._raised or (is_batch and self._is_in_loop(error)):
                 post_note(attempt, forms.WANTED.id(key))
-        return not (lifted & self._behind) - self._caught.new or bool(
-            self._caught.new & self._replayed.keys()
-        )
+        is_old = (lifted & self._behind) - self._caught.new
+        return not is_old or not self._caught.new.isdisjoint(self.replayed)
 
     def _lacked_class(self) -> bool:
         """Whether a replayed error's class has appeared too late, as botocore's does in the except clause."""
@@ -159,9 +149,8 @@ class Resends:
         failures, later, found = self._caught.failures, self._binding, set()
         items = {failures[key].step.name for key in self._grouped}
         # ``gather`` raises only the first of its errors. A handler's steps may concern the others too.
-        siblings = {
-            failures[key].step.name for key in self._behind - later.handled if not failures[key].in_body
-        }
+        unhandled = (failures[key] for key in self._behind - later.handled)
+        siblings = {one.step.name for one in unhandled if not one.in_body}
         approved, newest = self._approved()
         for key, error in failures.items():
             is_wanted = key in self._behind or (error.step.name in siblings and not error.in_body)
@@ -181,17 +170,16 @@ class Resends:
         return approved, max(map(self._earlier.attempt_of, others), default=0)
 
     def _to_check(self, settled: set[str]) -> set[str]:
-        """Return the raised errors whose resend ``divergence.py`` checks. ``ask`` covers the others at once."""
-        attempt, left = self._attempt, self._replayed.keys() - settled - self._waiting
+        """Return the raised errors whose resend ``divergence.py`` checks. ``ask`` covers the others."""
+        attempt, left = self._attempt, self.replayed.keys() - settled - self._waiting
         effects = [attempt.journal[key] for key in left & self._behind if key in attempt.journal]
         alerts = {effect.key for effect in effects if is_alert(attempt.marks.rows, effect)}
         if attempt.task.fails_divergence:
             return alerts
-        runs = {key for key in left & self._raised if self._replayed[key].run_id}
-        is_batch = sum(key in self._raised or self._is_in_loop(self._replayed[key]) for key in left) > 1
-        return (
-            alerts | runs | {key for key in left & self._raised if not (is_batch or self._is_in_doubt(key))}
-        )
+        runs = {key for key in left & self._raised if self.replayed[key].run_id}
+        is_batch = sum(key in self._raised or self._is_in_loop(self.replayed[key]) for key in left) > 1
+        alone = set() if is_batch else {key for key in left & self._raised if not self._is_in_doubt(key)}
+        return alerts | runs | alone
 
     def _is_in_loop(self, error: Failure) -> bool:
         is_alike = not self._binding.follow(error, but=[error.step.name])
@@ -216,11 +204,11 @@ class Resends:
         The run is held, but tries again more and more rarely. The cause may be an outage of something else.
         """
         attempt, idle = self._attempt, self._idle_attempts()
-        old = {key: one for key, one in self._replayed.items() if key not in self._caught.new}
+        old = {key: one for key, one in self.replayed.items() if key not in self._caught.new}
         if not old or not may_ask_to_resend(attempt):
             return None
         before = [one for one in attempt.run.attempts if one.number < attempt.fence.attempt]
-        failed = sum(1 for _ in itertools.takewhile(lambda one: one.error is not None, reversed(before)))
+        failed = sum(1 for _ in takewhile(lambda one: one.error is not None, reversed(before)))
         is_last &= not attempt.task.by_caller
         # A run that a bug fails should end as failed. A person who retries it wants it finished.
         is_late = idle >= LATE or (idle > 0 and is_last and self._was_retried())
@@ -230,9 +218,8 @@ class Resends:
             return None
         errors = [one for key, one in old.items() if is_late or key in wanted | in_loop]
         first = min(one.at for one in errors)
-        later = {
-            one.step.key: one.step.what for one in self._binding.steps or self._all.steps if one.at > first
-        }
+        steps = self._binding.steps or self._all.steps
+        later = {one.step.key: one.step.what for one in steps if one.at > first}
         held = ask_to_resend(
             attempt,
             [(one.step.key, one.step.what, one.run_id) for one in errors],
@@ -245,39 +232,16 @@ class Resends:
     def _was_retried(self) -> bool:
         """Whether the run has failed before. A retry resets its count of errors, and so does a wait."""
         outcomes = [one.outcome for one in reversed(self._attempt.run.attempts)]
-        since_wait = itertools.takewhile(lambda outcome: outcome is not AttemptOutcome.WAITED, outcomes)
+        since_wait = takewhile(lambda outcome: outcome is not AttemptOutcome.WAITED, outcomes)
         counted = sum(outcome in (AttemptOutcome.ERROR, AttemptOutcome.TIMED_OUT) for outcome in since_wait)
         return counted > self._attempt.run.row.errors
 
     def is_hopeless(self) -> bool:
         """Whether the task raises an error that each retry would replay, because no person can be asked."""
-        is_stuck = (self._raised & self._replayed.keys()) - self._caught.new and self._idle_attempts()
+        is_stuck = (self._raised & self.replayed.keys()) - self._caught.new and self._idle_attempts()
         return bool(is_stuck) and not may_ask_to_resend(self._attempt)
 
-    def report_kept_failures(self) -> None:
-        """Warn if the body fails over an inner run's old error, which it has raised or, as a batch, counted."""
-        for key, error in self._replayed.items():
-            if error.run_id and key not in self._caught.new and (key in self._behind or not self._behind):
-                warn_of_kept_failure(self._attempt, error.step.what, error.step.name, error.run_id)
-
-    def report_unsent(self) -> None:
-        """Log what a retry of the failed run would not send."""
-        attempt = self._attempt
-        asks = "If the retry fails again, a person is asked whether to send it"
-        way_on = asks if may_ask_to_resend(attempt) else "If it is still wanted, send it by hand"
-        for key, error in self._replayed.items():
-            logger.warning(
-                "effectlog: %s of run %s is not sent again, even in a retry: the task went on after its "
-                "error, and a later step may have replaced it. %s",
-                *(error.step.what, attempt.run_id, way_on),
-                extra=attempt.extra | {"effect_key": key},
-            )
-
-
-def ends_for_good(attempt: Attempt, error: BaseException) -> bool:
-    """Whether the body has raised a refusal that lasts, and a retry would send no other request."""
-    lasting, recorded = attempt.errors.lasting, attempt.errors.caught.recorded
-    return any(map(lasting.get, raisers(attempt, passed_on([error], context=False)))) and all(
-        effect.settled_for_good or lasting.get(key) or (key in recorded and not effect.unsettled)
-        for key, effect in attempt.journal.items()
-    )
+    def kept_failures(self) -> list[Failure]:
+        """Return the inner runs' old errors that the body has raised or, as a batch, counted."""
+        old = (one for key, one in self.replayed.items() if one.run_id and key not in self._caught.new)
+        return [one for one in old if one.step.key in self._behind or not self._behind]

@@ -1,4 +1,4 @@
-"""The questions about a retry's other way: what was applied, what would be sent, and what each answer does."""
+"""Words each question about another way: what was applied, what would be sent, and what each answer does."""
 
 from __future__ import annotations
 

@@ -273,13 +273,13 @@ async def test_a_clean_up_before_the_effect_completed_is_a_question(log: EffectL
     async def cleans_up() -> None:
         try:
             await book("hotel")
-        except KeyError:
+        except ConnectionRefusedError:
             del trouble["hotel"]
             await cancel_booking(Booking("HOTEL"), "hotel")
             raise
         raise RefusedError
 
-    trouble["hotel"] = KeyError("code")  # It leaves a doubt, but is no lost answer.
+    trouble["hotel"] = ConnectionRefusedError()
     await answer(
         log, "approve", await question_of(log, once := cleans_up.with_options(idempotency_key="trip"))
     )
