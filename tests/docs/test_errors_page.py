@@ -16,7 +16,7 @@ from effectlog import EffectLog
 __all__ = ["clock", "log", "provider"]
 
 pytestmark = pytest.mark.usefixtures("own_schedules")
-(FAIL_OVER,) = (one for one in code_blocks(read_page("reference/errors.md"), "python") if "divergence" in one)
+(FAIL_OVER,) = (one for one in code_blocks(read_page("reference/errors.md"), "python") if "A is down" in one)
 
 
 @pytest.fixture

@@ -30,7 +30,7 @@ class Kind(StrEnum):
     """A person has refused an operation's own approval."""
     APPROVED = "APPROVED"
     REJECTED = "REJECTED"
-    """These three are the alarms about another way. The detail of a rejection is the task that asked."""
+    """These two are the answers about another way. The detail of a rejection is the task that asked."""
     RETURNED = "returned"
     FAILED = "failed"
     STUCK = "STUCK"
