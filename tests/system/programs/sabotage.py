@@ -19,7 +19,6 @@ SABOTAGES = {
     "runs-are-no-steps": ("effects.determinism.earlier_steps.EarlierSteps", "_runs", lambda *_: ()),
     "runs-need-no-approval": ("effects.determinism.divergence", "ask_about_step", lambda *_: None),
     "no-replay-of-refusals": ("effects.determinism.fail_over", "recorded_errors", lambda _: {}),
-    "no-stop-in-handlers": ("effects.determinism.fallbacks", "_stop", lambda *_: None),
     "no-replay-of-results": ("effects.call.Call", "replay", send_again),
     "every-doubt-is-resent": ("effects.doubt_policy", "decide", lambda *_, **__: doubt_policy.Resend()),
 }

@@ -43,7 +43,7 @@ from effectlog import (
 from effectlog.store.from_url import resolve_store
 from effectlog.testing.crash_points import Boundary, stopping
 
-pytestmark = allows("fallback-in-doubt", "key-reused")
+pytestmark = allows("key-reused")
 
 Asked = Callable[..., Awaitable[list[QuestionRecord]]]
 Reached = Callable[..., Awaitable[RunRecord]]

@@ -138,7 +138,12 @@ async def test_a_fail_over_through_threads_is_not_resent_for_its_siblings_error(
         with suppress(ConnectionRefusedError):
             await asyncio.to_thread(send, f"a{number}")
             return
+        if number == "2":  # Its error ends the attempt. If "b1" hadn't begun by then, "a1" could be sent.
+            await first_is_paid.wait()
         await asyncio.to_thread(send, f"b{number}")
+        first_is_paid.set()
+
+    first_is_paid = asyncio.Event()
 
     async def both() -> None:
         await asyncio.gather(order("1"), order("2"))
