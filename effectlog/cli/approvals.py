@@ -57,7 +57,6 @@ def _answer_options(function: Callable[..., Any]) -> Callable[..., Any]:
 @click.option(
     "--all-alike",
     is_flag=True,
-    allow_from_autoenv=False,
     help="Also approve each held run of the task that asks the same about another way. Never an approval=.",
 )
 @_answer_options

@@ -18,6 +18,8 @@ BOTH_ACCEPTED = [
     "request 2 leaves attempt 2",
     "the destination accepts request 2",
     "attempt 2 gets its value",
+    "the doubt 'way/harmless/1/charge' of attempt 1 lands and is refused (not owner)",
+    "the doubt 'way/harmless/2/charge' of attempt 2 lands and is refused (not owner)",
 ]
 
 
