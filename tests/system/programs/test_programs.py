@@ -51,8 +51,8 @@ NOTICED = {
     "runs-need-no-approval": ("101", Mode.REJECT, Verdict.UNANNOUNCED),
     "no-replay-of-results": ("2", Mode.FAIL, Verdict.TWICE),
     "every-doubt-is-resent": ("9", Mode.FAIL, Verdict.TWICE),
-    "refused-resend-is-not-sent": ("1171", Mode.FAIL, Verdict.ANNOUNCED),
-    "no-replay-of-refusals": ("15", Mode.FAIL, Verdict.ANNOUNCED),
+    "refused-resend-is-not-sent": ("1171", Mode.FAIL, Verdict.UNANNOUNCED),
+    "no-replay-of-refusals": ("15", Mode.FAIL, Verdict.GAVE_UP),
 }
 """For each sabotage, the seed of a program without concurrency, a mode, and the verdict that it then gets."""
 LENT_PINNED = [
