@@ -41,6 +41,18 @@ _AS_LATE: Final = -1  # Sentinel: derive the burst from the rate.
 _DURATIONS: Final = ("retention", "margin", "settle", "in_flight_wait")
 
 
+class Unstated(timedelta):
+    """The default settle time, which says nothing about a search's lag. A copy or a pickle keeps the type."""
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return repr(timedelta(seconds=self.total_seconds()))
+
+
+_SETTLE: Final = Unstated(seconds=2)
+
+
 @shown_in("effectlog.destinations")
 class Verdict(Enum):
     """The meaning of an error for the request that raised it. A verdict does not cover earlier requests."""
@@ -148,7 +160,8 @@ class Destination:
             tenth of the retention, but at most one hour.
         settle: how long an earlier request may take to become visible at the destination. A resend after a
             takeover waits this long. Under ``retry="caller"`` or ``"patient"``, the time since an error
-            counts. A look-up that finds nothing is trusted only after this time.
+            counts. A look-up that finds nothing is trusted only after this time. If you leave it out, a
+            look-up's miss counts after 60 seconds, unless the destination would recognise the resend.
         failure_rule: how the destination treats a key after a definite failure. ``"replayed"``: it returns
             the stored failure again; ``"forgotten"``: it executes the next request with this key;
             ``"new_key"``: it requires a new key. An effect gets a new key only if the error carries the
@@ -187,7 +200,7 @@ class Destination:
     key_pattern: str | None = None
     retention: timedelta | None = None
     margin: timedelta = _FROM_RETENTION
-    settle: timedelta = timedelta(seconds=2)
+    settle: timedelta = _SETTLE
     failure_rule: FailureRule = "replayed"
     after_5xx: After5xx = "resend"
     on_repeat: OnRepeat = "replays"
@@ -322,12 +335,15 @@ class Destination:
     def from_json(cls, data: Mapping[str, Any]) -> Destination:
         """Rebuild a contract, without its functions, from ``to_json`` output. Unknown fields are ignored.
 
+        A ``settle`` of two seconds counts as left out, because the default is stored as that.
         Raises ConfigurationError if the data is not a valid contract.
         """
         known: dict[str, Any] = {name: data[name] for name in _STORED if name in data}
         for name in _DURATIONS:
             if known.get(name) == "forever":
                 known[name] = FOREVER
+        if known.get("settle") == _SETTLE.total_seconds():
+            del known["settle"]
         return cls(known.pop("name", ""), **known)
 
 
@@ -408,7 +424,7 @@ def _set_duration(contract: Destination, field: str) -> None:
         raise _refused(
             contract, field, f"must be seconds or a timedelta such as timedelta(hours=24), not {given!r}"
         )
-    object.__setattr__(contract, field, value)
+    object.__setattr__(contract, field, given if isinstance(given, Unstated) else value)
     if value < timedelta(0) or (field == "retention" and not value):
         raise _refused(contract, field, f"must be a positive duration, not {value}")
 

@@ -13,6 +13,7 @@ from msgspec import Struct
 from effectlog._base.model import DoubtChoice, DoubtRecord, Policy, RunState
 from effectlog._base.printable import counted, effect_command, moment, one_line, printable, shell_word
 from effectlog._base.validation import MOST
+from effectlog._core.effects.doubt_policy import DEFAULT_SETTLE
 from effectlog._core.next_step import Need, NextStep
 from effectlog._core.runs.doubts import DoubtFilter, Kind, doubt_filter
 from effectlog._core.runs.situations import served_tasks, steps_of
@@ -25,6 +26,7 @@ from effectlog.cli.options import after_option, limit_option, module_option, pri
 from effectlog.cli.output import echo
 from effectlog.log import EffectLog
 
+_MISS_COUNTS = f"a search may lag, so a miss counts only after settle=, by default {DEFAULT_SETTLE:g} s"
 _destination_option = click.option(
     "--destination",
     metavar="D",
@@ -202,6 +204,7 @@ def doubt_lines(
         yield f"  policy         the next attempt applies the effect's policy ({doubt.policy}){when}"
         if doubt.policy is not Policy.LOOK_UP:
             return
+        yield f"  look-up        {_MISS_COUNTS}"
     how = "Check" if step.need in (Need.CHECK, Need.NOTHING) else "You may also check"
     yield f"  {how} at the destination, then record the outcome (replace YOU with your name):"
     yield from _choices(doubt, commands)

@@ -13,14 +13,14 @@ from functools import lru_cache
 
 from msgspec import Struct
 
-from effectlog._base.contract import Destination
+from effectlog._base.contract import Destination, Unstated
 from effectlog._base.model import UNFIT_ANSWER, Policy
 from effectlog._core.decorators.spec import EffectSpec
 from effectlog.clock import Clock
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.store.rows import EffectRow, RequestClock
 
-DEFAULT_SETTLE = 1.0
+DEFAULT_SETTLE = 60.0
 """Seconds before a "not found" look-up is trusted, if no contract states how far the destination may lag."""
 _SHORTEST_WAIT = 0.05
 _FIRST_WAIT = 0.5
@@ -127,6 +127,20 @@ def may_copy(effect: EffectRow, spec: EffectSpec) -> bool:
     """Whether a resend may apply the effect once more."""
     contract = contract_of(effect, spec)
     return not spec.transactional and (contract is None or not contract.deduplicates)
+
+
+def search_lag(effect: EffectRow, spec: EffectSpec) -> float:
+    """Return the seconds that a look-up may take to find a request. Only declared code can shorten them."""
+    contract = contract_of(effect, spec)
+    settle = 0.0 if contract is None else contract.settle.total_seconds()
+    is_stated = spec.destination is not None and not isinstance(spec.destination.settle, Unstated)
+    return settle if is_stated else max(settle, DEFAULT_SETTLE)
+
+
+def recognises_copy(effect: EffectRow, contract: Destination | None, clock: Clock) -> bool:
+    """Whether a resend under the same key is harmless now, whatever became of the earlier requests."""
+    keeps_keys = contract is not None and contract.deduplicates and contract.after_5xx == "resend"
+    return keeps_keys and not past_horizon(effect, contract, clock)
 
 
 def _limit_copies(effect: EffectRow, copies_after: Sequence[float], clock: Clock) -> Hold | Withhold | None:

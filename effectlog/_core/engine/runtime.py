@@ -50,6 +50,8 @@ class Runtime:
     """A test hook: a context manager entered around each call of an effect's function. None in production."""
     longest_settle: float = math.inf
     """A cap on settle times and on the waits for copies, which a simulated destination doesn't need."""
+    may_lag: Callable[[Request, float], bool] = lambda _request, _seconds: False
+    """A test hook: whether to repeat a look-up that missed, given how far its search may lag."""
     as_executed: Callable[[TaskSpec], TaskSpec] = lambda task: task
     """A test hook: returns the declaration that an attempt of the task executes."""
     patience: float = 1.0
