@@ -73,7 +73,7 @@ async def measure(place: Place, case: str, pause_after: int | None, outage: floa
 
     @effect(
         key="pay:{number}",
-        destination=Destination("bank", on_repeat="ignores", pause_after=pause_after),
+        destination=Destination("bank", on_repeat="ignores", settle=2, pause_after=pause_after),
         in_doubt=find if policy == "look-up" else policy,
         not_applied=ConnectionRefusedError,
     )

@@ -22,6 +22,7 @@ import httpx
 
 from effectlog import (
     Applied,
+    Destination,
     EffectLog,
     MarkKind,
     NotApplied,
@@ -41,6 +42,7 @@ from effectlog.testing.destinations import KINDS
 
 BANK = KINDS["replay"].contract
 CARRIER = BANK.replace(name="carrier/v1", rate=Rate(50, timedelta(seconds=1)))
+TRANSFERS = Destination("transfers/v1", on_repeat="ignores", settle=1)
 PATIENT = Retry(max_crashes=100, delay=0.1)
 
 
@@ -69,7 +71,7 @@ async def charge(order: str) -> str:
     return await request("BANK", f"charge {order}")
 
 
-@effect(key="transfer:{order}", in_doubt=found_at_the_bank)
+@effect(key="transfer:{order}", destination=TRANSFERS, in_doubt=found_at_the_bank)
 async def transfer(order: str) -> str:
     return await request("BANK", f"transfer {order}")
 

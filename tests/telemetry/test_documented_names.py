@@ -61,7 +61,7 @@ async def ping() -> None:
         await here["go on"].wait()
 
 
-@effect(key="asked", in_doubt=NotApplied)
+@effect(key="asked", destination=Destination("asked", on_repeat="ignores", settle=0), in_doubt=NotApplied)
 def asked() -> None:
     if here.pop("fails", False):
         raise TimeoutError("no answer")
