@@ -144,9 +144,9 @@ class SyncRun[R]:
         with waiting_at(users_line()):
             return self._call(self._async.result(timeout), "run.result(...)")
 
-    def undo(self, *, by: str) -> SyncRun[dict[str, list[str]]]:
+    def undo(self, *, by: str, force: bool = False) -> SyncRun[dict[str, list[str]]]:
         """Blocking version of ``Run.undo``."""
-        return SyncRun(self._call(self._async.undo(by=by), "run.undo(...)"), self._portal)
+        return SyncRun(self._call(self._async.undo(by=by, force=force), "run.undo(...)"), self._portal)
 
     record = blocking(Run.record)
     cancel = blocking(Run.cancel)

@@ -9,7 +9,7 @@ from typing import NoReturn
 from msgspec.structs import replace
 
 from effectlog._base.model import RunState
-from effectlog._base.printable import listed
+from effectlog._base.printable import listed, shell_word
 from effectlog._base.validation import is_name
 from effectlog._core import telemetry
 from effectlog._core.context import attempt_or_none
@@ -35,11 +35,13 @@ def check_by(by: object) -> str:
     return by
 
 
-async def begin_undo(log: RunService, run_id: str, by: str) -> tuple[str, bool]:
+async def begin_undo(log: RunService, run_id: str, by: str, *, force: bool) -> tuple[str, bool]:
     """Return the id of the run that undoes this run, and whether this call created it; see ``Run.undo``."""
     run = await log.stored(run_id)
     if is_child(run.parent_id, run.idempotency_key):
         refuse_undo(run_id, f"it is the undo of run {run.parent_id}; retry it to continue")
+    if not force and run.row.state in (RunState.FAILED, RunState.CANCELLED):
+        await _check_not_handled(log, run_id, by)
     command = c.UndoRun(run_id, undo_run(run), by)
     with telemetry.deciding(command, run) as decider:
         child = replace(command.child, trace=decider.carried_by(command.child.trace, "undo"))
@@ -90,15 +92,16 @@ async def until_cancelled(log: RunService, run_id: str) -> RunState:
     return state
 
 
-async def handled_before(log: RunService, run_id: str) -> str | None:
-    """Warn of an ``on_dead=`` run that may already have done what the undo is about to do."""
-    handlers = await aftermath(log, run_id)
-    if not handlers:
-        return None
-    return (
-        f"run {handlers[0].run_id} of {handlers[0].task}, which on_dead= created for the failure of run "
-        f"{run_id}, {handlers[0].did}; the undo does not take that into account"
-    )
+async def _check_not_handled(log: RunService, run_id: str, by: str) -> None:
+    """Refuse a new undo if an ``on_dead=`` run has done, or may yet do, what the undo would."""
+    if (handlers := await aftermath(log, run_id)) and await undo_of(log, run_id) is None:
+        command = f"effectlog undo {run_id} --by {shell_word(by)} --force{store_flag(log.engine.store.name)}"
+        refuse_undo(
+            run_id,
+            f"run {handlers[0].run_id} of {handlers[0].task}, which on_dead= created for its failure, "
+            f"{handlers[0].did}, so an undo could refund twice. Check that run. If it reverses nothing "
+            f"that the undo would, call undo(force=True), or run '{command}'",
+        )
 
 
 async def undo_of(log: RunService, run_id: str) -> StoredSummary | None:

@@ -23,7 +23,6 @@ from effectlog import (
     ConfigurationError,
     Destination,
     EffectLog,
-    EffectLogWarning,
     NotApplied,
     Rate,
     Retry,
@@ -725,13 +724,13 @@ async def handler(run_id: str, error: str) -> None:
     pass
 
 
-async def test_an_undo_needs_a_name_and_warns_of_a_handler(log: EffectLog) -> None:
+async def test_an_undo_needs_a_name_and_is_refused_while_a_handler_may_act(log: EffectLog) -> None:
     @durable_task(name="undo.handled", retry=ONE_TRY, on_dead=handler)
     async def handled() -> None:
         raise RefusedError
 
     run = await failed(log, handled)
-    with pytest.warns(EffectLogWarning, match="undo.handler, which on_dead= created"):
+    with pytest.raises(ActionRefused, match=r"undo.handler, which on_dead= created .* may yet act"):
         await run.undo(by="ann")
     with pytest.raises(ConfigurationError, match="undo needs by="):
         await run.undo(by=" ")
