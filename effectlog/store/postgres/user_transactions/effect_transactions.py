@@ -51,6 +51,9 @@ class Loan(Protocol):
 
     async def roll_back(self) -> None: ...
 
+    def refuse_unfinished(self) -> None:
+        """Raise if a statement is unfinished, because the next one would wait for it forever."""
+
     def abandon(self) -> None:
         """Close the connection immediately."""
         ...
@@ -61,9 +64,6 @@ class BlockingLoan(Loan, Protocol):
 
     def interrupt(self, reason: Callable[[], Exception | None]) -> AbstractContextManager[None]: ...
 
-    def refuse_unfinished(self) -> None:
-        """Raise if a statement is unfinished, because the next one would wait for it forever."""
-
 
 # --- The rules ----------------------------------------------------------------------------------------------
 
@@ -73,8 +73,6 @@ class OpenTransaction:
 
     def __init__(self, loan: Loan, url: PostgresUrl, limit: float, is_same: str) -> None:
         self.loan = loan
-        self.restarted = False
-        """Whether ``commit`` found that the effect had ended the transaction and begun another."""
         self._is_same = is_same
         self.connection = loan.connection
         self._url = url
@@ -89,13 +87,14 @@ class OpenTransaction:
     async def commit(self) -> None:
         """Commit. Raise StoreError with ``StoreTrouble.OUTCOME_UNKNOWN`` if the response is lost.
 
-        The same error is raised if the wait for the synchronous standby is cancelled.
+        The same error is raised if the wait for the synchronous standby is cancelled. Raises
+        EndedByItselfError, and commits nothing, if this is a second transaction that the effect has begun.
         """
         self._committing = True
         try:
             with self.loan.time_limit(self._limit):
-                ((same,),) = await (await borrow(self.connection)).fetch(self._is_same)
-                self.restarted = not same
+                if await self._was_restarted():
+                    raise EndedByItselfError
                 await self.loan.commit()
         except Exception as error:
             if not is_lost(error):
@@ -107,23 +106,35 @@ class OpenTransaction:
                 reason=StoreTrouble.OUTCOME_UNKNOWN,
             ) from error
 
+    async def _was_restarted(self) -> bool:
+        """Whether the effect has ended the transaction and begun another."""
+        self.loan.refuse_unfinished()
+        ((same,),) = await (await borrow(self.connection)).fetch(self._is_same)
+        return not same
+
     async def roll_back(self, error: BaseException) -> None:
         """Roll back after ``error``. Raise another error if that one would mislead the caller."""
         if not (self.is_open or self._committing) and isinstance(error, Exception):
             raise EndedByItselfError from error  # The function may have committed before it raised.
+        restarted = rolled_back = False
         try:
             with self.loan.time_limit(self._limit):
-                return await self.loan.roll_back()
+                if isinstance(error, Exception) and not self._committing:
+                    with contextlib.suppress(Exception):  # An aborted transaction answers no query.
+                        restarted = await self._was_restarted()
+                await self.loan.roll_back()
+                rolled_back = True
         except BaseException:  # Even a second cancellation: closing the connection rolls back too.
             self.loan.abandon()
-        if not _is_unknown(error) and _caused_by_lost_connection(error):
+        if restarted:
+            raise EndedByItselfError from error
+        if not (rolled_back or _is_unknown(error)) and _caused_by_lost_connection(error):
             raise StoreError(
                 f"{self._url.name}: the connection of an effect's transaction was lost before the commit "
                 f"({self._url.hide(str(error)) or type(error).__name__}), so nothing that it wrote is stored",
                 transient=True,
                 reason=StoreTrouble.TRANSACTION_LOST,
             ) from error
-        return None
 
 
 class BlockingTransaction:
@@ -139,10 +150,6 @@ class BlockingTransaction:
     def is_open(self) -> bool:
         self._loan.refuse_unfinished()
         return self._opened.is_open
-
-    @property
-    def restarted(self) -> bool:
-        return self._opened.restarted
 
     def commit(self) -> None:
         without_waiting(self._opened.commit())
@@ -245,6 +252,9 @@ class _AsyncpgLoan:
 
     async def roll_back(self) -> None:
         await self._transaction.rollback()
+
+    def refuse_unfinished(self) -> None:
+        """Do nothing, because asyncpg refuses the next statement itself."""
 
     def abandon(self) -> None:
         abandon(self.connection)

@@ -11,7 +11,6 @@ from typing import Any
 
 import psycopg
 import pytest
-from support.allowed_warnings import take_unraised
 from support.orders import books, is_awaited, orders
 from support.polling import eventually
 from support.postgres_commands import psql
@@ -19,6 +18,7 @@ from support.proxy import Proxy
 
 from effectlog import (
     EffectLog,
+    NotApplied,
     Retry,
     RunFailed,
     RunHeld,
@@ -92,15 +92,36 @@ async def test_a_function_that_has_committed_is_held_and_not_called_again(either
     assert await orders(either_url) == ["a"]
 
 
-@pytest.mark.parametrize("restarts", [True, False])
-async def test_a_function_that_commits_and_begins_again_causes_a_warning(
-    either_url: str, caplog: pytest.LogCaptureFixture, restarts: bool
+@pytest.mark.parametrize("raises", [False, True], ids=["returns", "raises"])
+@pytest.mark.usefixtures("own_schedules")
+async def test_a_function_that_commits_and_begins_again_is_held_until_it_is_fixed(
+    either_url: str, raises: bool
 ) -> None:
+    second = INSERT.replace("'a'", "'b'")
+    statements = [INSERT, "COMMIT", "BEGIN", second]
+
+    async def awrite() -> None:
+        await perform(statements)
+        if raises and "BEGIN" in statements:
+            raise OSError("after the writes")
+
+    def write() -> None:
+        without_waiting(awrite())
+
+    declared = effect(key="write", transactional=True)(awrite if is_awaited(either_url) else write)
+    task = durable_task(key="restarts", name="either.restarts")(declared)
     async with EffectLog(either_url) as log:
-        await log.run(PLAIN[is_awaited(either_url)], INSERT, *(["COMMIT", "BEGIN"] if restarts else []))
-    assert ("ended its transaction and began another" in caplog.text) == restarts
-    assert await orders(either_url) == ["a"]
-    assert take_unraised() == ["restarted-transaction"] * restarts
+        with pytest.raises(
+            RunHeld, match="revert any writes that exist, and resolve it as not applied"
+        ) as held:
+            await log.run(task)
+        assert await orders(either_url) == ["a"]
+        statements[1:3] = []
+        async with psql(either_url) as connection:
+            await connection.execute("DELETE FROM orders")
+        await log.resolve(held.value.run_id, "write", NotApplied(), by="ann")
+        await log.run(task)
+    assert await orders(either_url) == ["a", "b"]
 
 
 async def test_a_function_that_has_rolled_back_is_not_recorded_as_completed(either_url: str) -> None:
