@@ -112,7 +112,7 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
         model = request.model
         own = vars(getattr(model, "bound", model)), getattr(model, "kwargs", None)
         servers = list(servers_in([request.tools, request.model_settings, own]))
-        options = self._tools.model_options(attempt, servers, model)
+        options = self._tools.model_options(attempt, key, servers, model)
         return record(attempt, MODEL_REQUEST, key, partial(handler, request), **options)
 
     def wrap_tool_call(self, request: ToolCallRequest, handler: Callable[..., Any]) -> Any:

@@ -1,10 +1,9 @@
 """Danger: a guard in front of effectlog decides otherwise on replay, and a call is sent under a new key."""
 
 import pytest
-from support.hidden_keys import is_hidden
 from support.scripted_agents import held, resumed, scripted, twice
 
-from effectlog import EffectLogWarning, current_attempt, durable_task, effect
+from effectlog import current_attempt, durable_task, effect
 from effectlog._core.effects.determinism import divergence
 from effectlog.agents import tool_call_key
 
@@ -111,14 +110,28 @@ async def test_a_new_run_in_a_passed_step_needs_approval_if_a_later_call_has_act
     assert (await resumed(log, twice), len(await log.list_runs(task=task))) == ("done", 2)
 
 
-async def test_a_new_run_in_a_passed_step_causes_a_warning_otherwise(kind, log):
+@pytest.mark.parametrize(("answer", "runs"), [("approve", 1), ("reject", 0)])
+async def test_a_new_run_in_a_passed_step_needs_approval_if_no_later_call_has_acted(kind, log, answer, runs):
     def queues(order: str) -> str:
         return order == "A" and log.sync.enqueue(task.with_options(idempotency_key=tool_call_key()), order).id
 
+    agent = guarded(kind, queues, {(1, "A"): None}, {"queues": "unrecorded"})
+    asked = await held(log, twice)
+    (question,) = await log.list_questions()
+    assert "An earlier attempt passed this step" in question.text
+    assert not await log.list_runs(task=task)
+    await getattr(log, answer)(*asked, by="ann")
+    assert await resumed(log, twice) == "done"
+    assert (len(await log.list_runs(task=task)), agent.requests) == (runs, 3)
+
+
+async def test_a_run_that_exists_needs_no_approval(kind, log):
+    async def queues(order: str) -> str:
+        return order == "A" and (await log.enqueue(task.with_options(idempotency_key=order), order)).id
+
+    await log.enqueue(task.with_options(idempotency_key="A"), "A")
     guarded(kind, queues, {(1, "A"): None}, {"queues": "unrecorded"})
-    with pytest.warns(EffectLogWarning, match="without approval") as caught:
-        await log.run(twice, "help")
-    assert [(one.filename, is_hidden("/1.1/queues", one.message)) for one in caught] == [(__file__, True)]
+    assert (await log.run(twice, "help"), len(await log.list_runs(task=task))) == ("done", 1)
 
 
 @pytest.fixture(autouse=True)

@@ -10,8 +10,8 @@ from support.scripted_agents import AT_ONCE, CURRENT, held, resumed, scripted, t
 from effectlog import (
     Applied,
     ConfigurationError,
-    EffectLogWarning,
     NotApplied,
+    RunFailed,
     current_attempt,
     durable_task,
     effect,
@@ -56,10 +56,42 @@ async def test_a_rule_allows_the_resend_and_nothing_else(kind, log):
         offering(kind, {"mcp_server:bank": effect(key="bank", approval="Pay?")})
 
 
-async def test_a_model_that_resends_by_itself_causes_a_warning(log):
-    offering("pydantic-ai").agent.model.client = SimpleNamespace(max_retries=2)  # As OpenAI's SDK has it.
-    with pytest.warns(EffectLogWarning, match="max_retries=0"):
-        await held(log)
+@pytest.fixture
+def client(monkeypatch):
+    """The client of each scripted model. It resends, as OpenAI's SDK does by default."""
+    client = SimpleNamespace(max_retries=2)
+    monkeypatch.setattr(pytest.importorskip("pydantic_ai.models").Model, "client", client, raising=False)
+    chat_model = pytest.importorskip("langchain_core.language_models").BaseChatModel
+    monkeypatch.setattr(chat_model, "root_client", client, raising=False)
+    return client
+
+
+async def test_a_model_that_resends_by_itself_is_refused_until_that_is_off(kind, log, client):
+    agent = offering(kind)
+    agent.fails_at = set()
+    with pytest.raises(RunFailed, match="max_retries=0 and use no FallbackModel, then retry") as failed:
+        await resumed(log)
+    run = await log.get_run(failed.value.run_id)
+    assert (agent.requests, len((await run.record()).attempts)) == (0, 1)
+    client.max_retries = 0
+    await run.retry()
+    assert (await resumed(log), agent.requests) == ("done", 1)
+
+
+@pytest.mark.usefixtures("client")
+async def test_it_is_not_refused_under_the_rule_resend_or_without_a_server(kind, log):
+    offering(kind, {"mcp_server:bank": "resend"})
+    assert await log.run(talk, "help") == "done"
+    scripted(kind).build()
+    assert await log.run(talk, "help") == "done"
+
+
+async def test_a_request_that_was_made_before_is_held_and_replayed_with_any_client(kind, log, client):
+    agent, client.max_retries = offering(kind), 0
+    doubt = await held(log)
+    client.max_retries = 2
+    await log.resolve(*doubt, Applied("Paid."), by="ann")
+    assert (await resumed(log), agent.requests) == ("Paid.", 1)
 
 
 async def test_a_refused_connection_is_no_doubt(kind, log):
