@@ -29,7 +29,8 @@ def caused_by(*causes: type[BaseException]) -> type[Exception]:
 
     Use it in ``final=``, ``not_applied=`` or ``give_up_on=``, alone or in a tuple, but not in ``except``:
     ``final=caused_by(stripe.CardError)``. The caller gets the outer error's class, in a replay too. In
-    ``final=`` it doesn't match an outer error that ``not_applied=`` names.
+    ``final=`` it doesn't match an outer error that ``not_applied=`` names. In ``not_applied=`` it doesn't
+    match one that shows a retry or a lost answer, because an earlier request may have been applied.
 
     Raises ConfigurationError unless it is given exception classes.
     """

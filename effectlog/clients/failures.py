@@ -9,8 +9,9 @@ destination. A group matches the package and class names of the exception and it
 import. A group can't be raised or subclassed.
 
 The exception's class is not enough: a client may fail to connect while following a redirect, or while
-retrying after a lost response. Groups detect both cases from the traceback, as well as a retry in an
-``except`` block. They can't detect your own retry loop, so leave retries to effectlog, which counts them.
+retrying after a lost response. Groups detect both cases from the traceback or an SDK's retry header, as well
+as a retry in an ``except`` block. They can't detect your own retry loop, so leave retries to effectlog, which
+counts them.
 
 No ``NOT_SENT`` group matches a failure that can occur after the first byte was sent, such as a read timeout,
 a connection reset, a malformed response or an SMTP disconnect after the login.

@@ -74,7 +74,7 @@ def test_a_refused_connection_holds_no_run(tmp_path: Any, sdk: str) -> None:
         notify(sdk, port, True)
 
 
-@pytest.mark.parametrize("sdk", ["mailgun", "slack", "webhook"])  # Telnyx's last error hides the earlier one.
+@pytest.mark.parametrize("sdk", ["mailgun", "slack", "webhook"])  # ``test_hidden_retries.py`` has Telnyx.
 def test_a_refused_retry_after_a_lost_answer_stays_a_doubt(
     tmp_path: Any, monkeypatch: pytest.MonkeyPatch, sdk: str
 ) -> None:

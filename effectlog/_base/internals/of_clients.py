@@ -4,9 +4,9 @@ The exception doesn't mention earlier redirects or retries. The client's functio
 variables, which remain accessible through the traceback.
 
 Invariant: if a client renames a function or variable, a failure to connect after its redirect or retry stays
-a doubt. That doesn't hold for httplib2, LMTP, Mailgun, Slack, a redirect to an invalid URL or a retry in an
-``except`` block. There, only tests with the new release reveal a rename. A retry loop that isn't listed here
-is never seen.
+a doubt. That doesn't hold for httplib2, LMTP, Mailgun, Slack, Stainless, aiohttp's middlewares, a redirect to
+an invalid URL or a retry in an ``except`` block. There, only tests with the new release reveal a rename. A
+retry loop that isn't listed here is never seen.
 """
 
 from __future__ import annotations
@@ -82,7 +82,9 @@ def _httpx_had_sent(seen: Mapping[str, Any]) -> bool:
 def _aiohttp_had_sent(seen: Mapping[str, Any]) -> bool:
     # aiohttp resends an idempotent request once if a keep-alive connection breaks, and then clears this flag.
     repeated = seen["method"] in _IDEMPOTENT and not seen["retry_persistent_connection"]
-    return bool(seen["history"]) or seen.get("resp") is not None or repeated
+    # A request gets its ``response`` once it is written, so one here is from a middleware's earlier try.
+    written = bool(seen.get("effective_middlewares")) and seen["req"].response is not None
+    return bool(seen["history"]) or seen.get("resp") is not None or repeated or written
 
 
 def _urllib3_had_sent(seen: Mapping[str, Any]) -> bool:
@@ -130,7 +132,9 @@ def is_first(error: BaseException, client: str = "") -> bool:
 
     No client's exception says whether an earlier request went out. Tested in ``test_failure_table.py``.
     """
-    if type(error.__cause__).__name__ in _TRACEBACK_PLACEHOLDERS or _is_second_try(error):
+    if type(error.__cause__).__name__ in _TRACEBACK_PLACEHOLDERS:
+        return False
+    if _is_second_try(error) or _is_counted_retry(error):
         return False
     modules = {frame.f_globals.get("__name__", "") for frame in _frames(error)}
     found = _had_sent(error)
@@ -162,16 +166,34 @@ def answers_a_repeat(error: BaseException) -> bool:
         (is_a(retries, "urllib3.Retry") and _urllib3_had_sent({"retries": retries}))
         or any(raised_in(one, "urllib", "http_error_302") for one in (error, wrapped_by(error) or error))
         or bool(_had_sent(error)[True] & _REPEATERS)
+        or _is_counted_retry(error)
         or (status_of(error) in range(500) and _is_second_try(error))  # A 5xx may only wrap its own response.
     )
 
 
-def is_counted_retry(error: BaseException) -> bool:
-    """Whether the response in this error answers a retry by an SDK that Stainless generates, as OpenAI's.
+def _is_counted_retry(error: BaseException) -> bool:
+    """Whether the error's request is a retry by an SDK that Stainless generates, such as OpenAI's.
 
-    After a rename of the header, the response counts as the first. Tested in ``test_http_status.py``.
+    After a rename of the header, the request counts as the first. Tested in ``test_hidden_retries.py``.
     """
     return headers_of(attribute(error, "request")).get("x-stainless-retry-count", "0") != "0"
+
+
+def aiohttp_may_have_sent(error: BaseException) -> bool:
+    """Whether aiohttp's response may follow a middleware's retry.
+
+    A response keeps neither its session nor an earlier try, so this looks for a session with middlewares in
+    the variables of the traceback. Tested in ``test_hidden_retries.py``.
+    """
+    for frame in _frames(error) if is_a(error, "aiohttp.ClientResponseError") else ():
+        seen = frame.f_locals
+        if is_a(seen.get("self"), "aiohttp.ClientSession"):  # Under ``raise_for_status=True``.
+            return bool(seen.get("effective_middlewares"))
+        own = getattr(seen.get("self"), "__dict__", {})
+        values = (*seen.values(), *own.values(), *map(frame.f_globals.get, frame.f_code.co_names))
+        if any(is_a(one, "aiohttp.ClientSession") and attribute(one, "_middlewares") for one in values):
+            return True
+    return False
 
 
 def answers_a_read(error: BaseException) -> bool:

@@ -6,7 +6,10 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, NoReturn, cast
 
+from effectlog._base.http_errors import with_status
 from effectlog._base.internals.of_clients import (
+    aiohttp_may_have_sent,
+    answers_a_read,
     failed_to_connect,
     is_a,
     is_first,
@@ -284,11 +287,32 @@ NOT_SENT: Final = _group(
 
 
 def _wraps_unsent(error: BaseException) -> bool:
-    # The outermost error of a client decides, because only its traceback shows redirects.
-    known = (one for one in (error, *_causes(error)) if issubclass(type(one), NOT_SENT))
-    return is_first(error) and isinstance(next(known, None), NOT_SENT)
+    # Each layer may have retried. A client's outermost error decides, because only it shows redirects.
+    for one in (error, *_causes(error)):
+        if GROUPS in vars(one):
+            return isinstance(one, WRAPS_NOT_SENT)
+        if not is_first(one):
+            return False
+        if issubclass(type(one), NOT_SENT):
+            return isinstance(one, NOT_SENT)
+    return False
 
 
 WRAPS_NOT_SENT: Final[type[Exception]] = _group(
     "WRAPS_NOT_SENT", "``NOT_SENT`` under the errors of an SDK.", {"builtins.Exception": _wraps_unsent}
+)
+
+
+def _first_write(error: BaseException) -> bool:
+    if (answered := with_status(error)) is None:
+        return False
+    from effectlog.destinations.responses import read_answer  # noqa: PLC0415 - large, and few need it
+
+    if GROUPS in vars(answered):
+        return isinstance(answered, FIRST_WRITE)
+    return not (read_answer(error).retries or answers_a_read(answered) or aiohttp_may_have_sent(answered))
+
+
+FIRST_WRITE: Final[type[Exception]] = _group(
+    "FIRST_WRITE", "A response to the first try of a write.", {"builtins.Exception": _first_write}
 )

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final, cast
 
-from effectlog._base.caused_by import CausedBy, Matcher, caused_by
-from effectlog._base.http_errors import status_behind, with_status
-from effectlog._base.internals.of_clients import answers_a_read, is_counted_retry
+from effectlog._base.caused_by import CausedBy, Matcher
+from effectlog._base.http_errors import status_behind
+from effectlog._base.internals.of_clients import answers_a_repeat, is_first
+from effectlog._core.client_errors.failures import FIRST_WRITE, GROUPS, WRAPS_NOT_SENT
 from effectlog.errors import ConfigurationError
 
 _MAY_FOLLOW_WORK: Final = (500, 502, 504)
@@ -49,10 +50,23 @@ def _matcher(statuses: tuple[int, ...], *, first_write: bool) -> type[Exception]
     return cast("type[Exception]", _HttpStatus(name, (Exception,), members))
 
 
+class _CausedByFirstTry(CausedBy):
+    """``caused_by`` in ``not_applied=``. Only the outer error shows its client's redirects and retries."""
+
+    def __instancecheck__(cls, error: Any) -> bool:  # noqa: N805 - a metaclass
+        if not super().__instancecheck__(error):
+            return False
+        if GROUPS in vars(error):
+            return isinstance(error, (WRAPS_NOT_SENT, FIRST_WRITE))
+        # ``is_first`` would take a declared 503 in the cause for an earlier request.
+        return is_first(error) if status_behind(error) is None else not answers_a_repeat(error)
+
+
 def as_proof(kind: Any, what: str) -> type[BaseException]:
     """Return the form that an entry takes in ``not_applied=``. Raise for a status that proves nothing."""
     if isinstance(kind, CausedBy):
-        return caused_by(*(as_proof(cause, what) for cause in kind.causes))
+        members = {"__module__": "effectlog", "causes": tuple(as_proof(one, what) for one in kind.causes)}
+        return cast("type[Exception]", _CausedByFirstTry(kind.__name__, (Exception,), members))
     if not isinstance(kind, _HttpStatus):
         return cast("type[BaseException]", kind)
     if unsure := [status for status in kind.statuses if status in _MAY_FOLLOW_WORK]:
@@ -74,8 +88,5 @@ def names_status(kinds: Iterable[object], error: BaseException) -> bool:
 
 
 def answers_first_write(error: BaseException) -> bool:
-    """Whether nothing in the error hints at an earlier request than the one that its response answers."""
-    from effectlog.destinations.responses import read_answer  # noqa: PLC0415 - large, and few need it
-
-    answered = with_status(error) or error
-    return not (read_answer(error).retries or is_counted_retry(answered) or answers_a_read(answered))
+    """Whether the error has a response, and nothing hints at an earlier request. A replay matches alike."""
+    return isinstance(error, FIRST_WRITE)
