@@ -4,7 +4,8 @@ Use ``EffectKeyAuth`` for a client without a custom transport. ``EffectKeyTransp
 ``AsyncEffectKeyTransport`` wrap any transport, and also work if ``auth=`` changes per request.
 
 An existing idempotency header is never overwritten, and requests outside an effect are unchanged. Within one
-effect call, a second, different request with the same operation id raises EffectConflict.
+effect call, a second, different request with the same operation id raises EffectConflict. A write that gets
+a 301 holds the run, unless it is repeated at the new address with its method and body.
 """
 
 from __future__ import annotations

@@ -10,6 +10,7 @@ import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator
 from contextlib import contextmanager
 from functools import cache
+from itertools import pairwise
 from typing import Any, ClassVar, Final
 
 from effectlog._base.internals.of_clients import is_a
@@ -168,4 +169,9 @@ class AsyncKeyTransport(_Transport):
 
 def _note_response(sending: Sending, response: Any) -> None:
     if response is not None:
+        # An auth hook sees only the end of the redirects. httpx keeps the body unless it changes the method.
+        for hop, after in pairwise([*response.history, response]):
+            if (method := hop.request.method) != after.request.method:
+                sending.note_redirect(method, str(hop.url), hop.status_code, hop.headers.get("Location"))
+                sending.check_redirect(str(after.url), (after.request.method, False))
         sending.responded(response.status_code, response.headers.get("Location"))
