@@ -15,14 +15,19 @@ import pytest
 import requests
 from requests.adapters import BaseAdapter, HTTPAdapter, Retry
 from support import peers
+from support.executing import executed
+from support.own_log import log
+from support.providers import task
 
-from effectlog import EffectConflict, EffectLogWarning
+from effectlog import EffectConflict, EffectLog, NotApplied, effect
 from effectlog._base.contract import EXAMPLE_OPERATION_ID as KEY
 from effectlog._core.context import Request, place
 from effectlog.clients.failures import NOT_SENT
 from effectlog.clients.requests import EffectKeyAdapter, carry_key
-from effectlog.destinations import MAILGUN, STRIPE
+from effectlog.destinations import IDEMPOTENT, MAILGUN, STRIPE
 from effectlog.store.rows import RequestClock
+
+__all__ = ["log"]
 
 RETRIES = Retry(2, allowed_methods=None, status_forcelist=[503], raise_on_status=False)
 
@@ -118,13 +123,64 @@ def test_a_later_setting_reaches_the_adapter() -> None:
     assert own.max_retries is RETRIES
 
 
+def with_fixed_retries(retries: Retry | int, way: str = "inner") -> requests.Session:
+    own: Any = HTTPAdapter(max_retries=retries if way == "send" else 0)
+    if way == "inner":
+        own.inner = HTTPAdapter(max_retries=retries)
+    own.send = partial(own.send, timeout=5) if way == "send" else own.inner.send
+    return carry_key(session_with(own))
+
+
 @pytest.mark.parametrize("way", ["send", "inner"])
-def test_retries_that_cannot_be_turned_off_warn(way: str) -> None:
-    own = HTTPAdapter(max_retries=RETRIES if way == "send" else 0)
-    setattr(own, way, partial(own.send, timeout=5) if way == "send" else HTTPAdapter(max_retries=RETRIES))
-    with pytest.warns(EffectLogWarning, match="max_retries=0") as seen:
-        carry_key(session_with(own))
-    assert [one.filename for one in seen] == [__file__]
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"in_doubt": "hold"},
+        {"destination": MAILGUN, "in_doubt": "hold"},
+        {"destination": STRIPE.replace(after_5xx="unknown")},
+    ],
+)
+async def test_retries_that_cannot_be_turned_off_are_refused_until_the_advice_is_obeyed(
+    log: EffectLog, way: str, options: Any
+) -> None:
+    @effect(key="post", **options)
+    def posts() -> None:
+        with with_fixed_retries(retries, way) as session:
+            session.post(url)
+
+    retries: Retry | int = RETRIES
+    sends = task(posts, "caller", key="post")
+    with peers.answering(200, {}) as (url, received):
+        record = await executed(log, sends)
+        error = record.effects[0].error
+        assert (error.type, received) == ("effectlog.ConfigurationError", [])
+        assert "max_retries=0" in error.message
+        assert "resolve it as not applied" in error.message
+        retries = 0
+        await log.resolve(record.id, "post", NotApplied(), by="ann")
+        await log.run(sends)
+    assert len(received) == 1
+
+
+@pytest.mark.parametrize(
+    ("options", "method", "retries"),
+    [
+        ({"destination": STRIPE}, "POST", RETRIES),
+        ({"destination": IDEMPOTENT}, "PUT", RETRIES),
+        ({"destination": MAILGUN, "in_doubt": "resend"}, "POST", RETRIES),
+        ({"in_doubt": "resend", "own_key": True}, "POST", RETRIES),
+        ({"in_doubt": "hold"}, "GET", RETRIES),
+        ({"in_doubt": "hold"}, "POST", Retry(2, other=0)),
+        ({"in_doubt": "hold"}, "PUT", Retry(2, read=False, status=0, other=0)),
+    ],
+)
+async def test_retries_that_break_no_policy_are_not_refused(
+    log: EffectLog, options: Any, method: str, retries: Retry
+) -> None:
+    with peers.answering(200, {}) as (url, _), with_fixed_retries(retries) as session:
+        sends = effect(key="post", name="post", **options)(lambda: session.request(method, url).status_code)
+        assert (await executed(log, task(lambda: [sends()]))).state == "succeeded"
+        assert session.post(url).ok
 
 
 def test_a_spy_on_the_mounted_adapter_is_called_once() -> None:

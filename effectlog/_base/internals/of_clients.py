@@ -216,6 +216,16 @@ def has_retries(adapter: object) -> bool:
     return getattr(retries, "total", retries) != 0
 
 
+def may_resend(adapter: Any, method: str) -> bool:
+    """Whether the adapter's retries may repeat a write that was sent. Tested in ``test_own_adapters.py``."""
+    if method in _READ_ONLY or not has_retries(adapter):
+        return False
+    retries = adapter.max_retries
+    if attribute(retries, "other") != 0:  # urllib3 retries any method after a TLS error in the response.
+        return True
+    return method in (retries.allowed_methods or [method]) and (retries.read, retries.status) != (0, 0)
+
+
 def failed_to_connect(error: BaseException | None) -> bool:
     """Whether this one try ended while it connected, which includes a tunnel, TLS and an SMTP login.
 
