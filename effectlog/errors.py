@@ -162,6 +162,9 @@ class CodecUnavailable(DecodingError):
 class IdempotencyConflict(EffectLogError):
     """The run key already belongs to a run with different arguments.
 
+    Give another operation another key. ``ignore=`` is only for a repeat of the same one: after a success, a
+    call that differs in an ignored argument sends nothing, and gets the first result.
+
     Fields: ``scope``, ``idempotency_key``, ``parameters`` (the names that differ), ``run_id``. ``created``
     lists the ids of the runs that the ``enqueue_many`` call stored despite the conflict.
     """

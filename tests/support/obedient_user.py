@@ -240,7 +240,8 @@ class User:
             return ""
         if says("other values"):
             self.card, self.cents = "visa", self.smaller_cart or self.cents
-        if says("new key", "another key", "new run") or (self.smaller_cart and says("a key of its own")):
+        anew = says("new key", "another key", "new run") and not says("if this is another operation")
+        if anew or (self.smaller_cart and says("a key of its own", "another key")):  # Not for another card.
             self.key = f"{SECRET}:another"
             self.order += "-again" * says("and for the one that it calls")
             self.did.append("new key")

@@ -252,6 +252,20 @@ async def test_keys_that_collide_raise_and_send_nothing(
     assert len(shop.sent) == calls.partition("stop")[0].count("pay")
 
 
+async def test_a_conflict_advises_another_key_first_which_finishes_the_run(
+    one_log: EffectLog, shop: Shop
+) -> None:
+    source = program("pay(1); pay(2)")
+    with shop.watching():
+        run = await shop.fail(one_log, source, "'pay'")
+        to_key, _, to_ignore = (await run.record()).error.message.partition("Only if both calls are one")
+        assert "add the differing values to its key" in to_key
+        assert "ignore=. After a success, the second call then sends nothing" in to_ignore
+        assert len(shop.sent) == 1
+        await shop.resume(one_log, source, "'pay:{n}'")
+    assert len(shop.sent) == 2
+
+
 async def test_the_old_key_is_what_an_agent_watches(one_log: EffectLog, shop: Shop) -> None:
     source = program(
         "current_watcher.set(it := ToolCall(None, '', '', '')); pay(1); stop(); return it.called"
