@@ -54,7 +54,7 @@ def mail() -> int:
     raise TimeoutError("no answer")
 
 
-@effect(key="ping")
+@effect(key="ping", in_doubt="resend")
 async def ping() -> None:
     here["begun"].set()
     if here.pop("waits", False):

@@ -38,7 +38,7 @@ def _fresh() -> None:
     leave.clear()
 
 
-@effect(key="breaks")
+@effect(key="breaks", in_doubt="resend")
 async def breaks_its_connection() -> str:
     calls.append("breaks")
     if len(calls) == 1:
@@ -140,7 +140,7 @@ async def test_an_overrun_is_a_warning_with_the_real_duration(log: EffectLog) ->
         await executed(log, never_awaits)
 
 
-@effect(key="given up")
+@effect(key="given up", own_key=True)
 async def given_up() -> str:
     calls.append("given up")
     entered.set()

@@ -33,7 +33,7 @@ async def mail() -> str:
     return "sent"
 
 
-@effect(key="hangs", timeout=0.3)
+@effect(key="hangs", timeout=0.3, in_doubt="resend")
 async def hangs() -> None:
     sent.append("hangs")
     if len(sent) == 1:

@@ -13,7 +13,6 @@ from support.executing import executed, outcomes, states
 from effectlog import (
     Applied,
     EffectLog,
-    EffectLogWarning,
     NotApplied,
     Retry,
     Unknown,
@@ -184,15 +183,13 @@ def _returns(task: Any) -> tuple[Any, ...]:
     return () if task.__name__ in passes_on else ("fine",)
 
 
-with pytest.warns(EffectLogWarning, match=r"\[retry-decorator\]"):
-
-    @effect(key="below", in_doubt="hold")
-    @tenacity.retry(stop=tenacity.stop_after_attempt(3), wait=tenacity.wait_none(), reraise=True)
-    def tenacity_below() -> str:
-        calls.append("below")
-        if len(calls) < 3:
-            raise TimeoutError("no answer")
-        return "third"
+@effect(key="below", in_doubt="resend")
+@tenacity.retry(stop=tenacity.stop_after_attempt(3), wait=tenacity.wait_none(), reraise=True)
+def tenacity_below() -> str:
+    calls.append("below")
+    if len(calls) < 3:
+        raise TimeoutError("no answer")
+    return "third"
 
 
 @durable_task

@@ -227,7 +227,7 @@ above = tenacity.retry(stop=tenacity.stop_after_attempt(3), wait=tenacity.wait_n
 
 
 @above
-@effect(key="flaky")
+@effect(key="flaky", in_doubt="resend")
 def flaky_below() -> str:
     calls.append("flaky")
     if len(calls) < 3:
@@ -235,7 +235,7 @@ def flaky_below() -> str:
     return "third"
 
 
-@effect(key="aflaky")
+@effect(key="aflaky", in_doubt="resend")
 @above
 async def flaky_above() -> str:
     calls.append("aflaky")

@@ -336,7 +336,7 @@ async def test_a_lost_answer_of_a_hold_effect_holds_and_not_applied_lets_it_go_o
     assert (await run.record()).effects[0].state == "failed"
 
 
-@effect(key="resent", not_applied=Refused)
+@effect(key="resent", not_applied=Refused, in_doubt="resend")
 def unknown_then_refused() -> str:
     calls.append("resent")
     raise TimeoutError("no answer") if len(calls) == 1 else Refused("second")

@@ -223,7 +223,7 @@ async def test_look_ups_plain_calls_and_other_contracts_keep_the_sdks_keys(
 async def test_without_a_contract_only_an_own_key_counts_as_sent(
     key: str | None, warns: bool, client: Any, tmp_path: Path
 ) -> None:
-    await sent_twice(lambda: transfer(client, idempotency_key=key), tmp_path, destination=None)
+    await sent_twice(lambda: transfer(client, idempotency_key=key), tmp_path, destination=None, retry=AGAIN)
     assert take_unraised() == ["no-key"] * warns
 
 
@@ -257,7 +257,7 @@ async def test_the_hold_gets_past_the_function(
     name = uuid.uuid4().hex
     releases = [
         effect(key="pay", name=name, destination=CONTRACT)(after),
-        effect(key="pay", name=name)(before),
+        effect(key="pay", name=name, in_doubt="resend")(before),
     ]
 
     @durable_task(name=name, retry=AGAIN)

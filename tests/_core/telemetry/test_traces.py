@@ -47,7 +47,7 @@ async def risky(order: str) -> str:
     raise TimeoutError("no answer")
 
 
-@effect(key="slow:{order}")
+@effect(key="slow:{order}", in_doubt="resend")
 async def slow(order: str) -> None:
     here["begun"].set()
     await here["go on"].wait()

@@ -164,7 +164,7 @@ async def test_the_shortest_agent_sends_once_where_nothing_goes_wrong() -> None:
 posted: list[str] = []
 
 
-@effect(key="post", timeout=0.1)
+@effect(key="post", timeout=0.1, retry=AGAIN)
 async def post() -> str:
     posted.append("post")
     await asyncio.sleep(0.3 if len(posted) == 1 else 0.0)

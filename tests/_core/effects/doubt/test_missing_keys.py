@@ -45,7 +45,7 @@ def task_of(send: Callable[[], object] = str, **options: Any) -> Any:
         send()
         calls.append(None)
         if len(calls) <= lost:
-            raise TimeoutError
+            raise ConnectionError  # The task's own ``Retry`` resends this one, even without a key.
 
     return durable_task(name=name, retry=Retry(max_attempts=3, delay=0))(lambda lost=0: pay(lost))
 
@@ -148,7 +148,7 @@ KEYED = {"reads the id": {"send": operation_id}, "declared": {"own_key": True}, 
         *(keyed | {"destination": BANK} for keyed in KEYED.values()),
         {"in_doubt": "resend"},
         {"in_doubt": "resend", "destination": BANK.replace(on_repeat="ignores")},
-        {"not_applied": TimeoutError},
+        {"not_applied": ConnectionError},
         {"transactional": True},
     ],
 )
