@@ -197,7 +197,7 @@ def doubt_lines(
     if doubt.may_be_alive:
         numbers = ", ".join(map(str, doubt.may_be_alive))
         yield f"  may be alive   attempt {numbers} was not seen to end: its request may still arrive"
-    if with_run and step.need in (Need.CALL, Need.RETRY, Need.MAYBE_RETRY, Need.WORKER):
+    if with_run and (step.remark or step.need in (Need.CALL, Need.RETRY, Need.MAYBE_RETRY, Need.WORKER)):
         yield f"  next           {one_line(step.line(commands.store))}"
     if doubt.next_look is not None and step.need is not Need.CHECK:
         when = "" if doubt.state is RunState.RUNNING else f", {ago(doubt.next_look)}"

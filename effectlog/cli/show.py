@@ -168,7 +168,7 @@ def _described(
         parts.append(f"its undo is a run of its own:\n    effectlog show {undo}{commands.store}")
     if step.need and not (step.verb == "show" and step.arguments[0] in (record.id, undo)):
         parts.append(one_line(step.words) + (f":\n    {step.command(commands.store)}" if step.verb else ""))
-    parts += filter(None, [one_line(step.remark)])
+    parts += filter(None, [one_line(step.remark_for(commands.store))])
     return "\n\n".join(parts)
 
 

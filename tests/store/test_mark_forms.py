@@ -28,6 +28,8 @@ RELEASED = {
     "LOST_ANSWER": ("doubt", "lost/pay:A/1", ("pay:A/1",)),
     "UNSENT": ("doubt", "unsent/2/pay:A/1", ("2", "pay:A/1")),
     "NOT_LOST": ("doubt", "replied/2/pay:A/1", ("2", "pay:A/1")),
+    "NOT_RESENT": ("doubt", "keyless/2/pay:A/1", ("2", "pay:A/1")),
+    "SHARED_COUNT": ("doubt", "logins/2/pay:A/1", ("2", "pay:A/1")),
     "COPY_NOW": ("doubt", "now/2/pay:A/1", ("2", "pay:A/1")),
     "REFUSAL": ("doubt", "refusal/1.12/pay.{A}/1\n", ("1", "12", "pay.{A}/1\n")),
     "FOLLOWED": ("doubt", "way/followed/1/pay:A/1", ("1", "pay:A/1")),

@@ -52,7 +52,7 @@ NEEDED_IN = {
         _core/effects/beside/test_agent_tools.py _core/effects/doubt/test_exceptions.py
         _core/effects/doubt/test_missing_keys.py _core/effects/doubt/test_redirects.py
         _core/effects/doubt/test_server_errors.py _core/effects/doubt/test_webhooks.py
-        _core/effects/test_duplicate_warnings.py _core/effects/test_error_messages.py
+        _core/effects/test_bypassed_policies.py _core/effects/test_error_messages.py
         _core/effects/transactional _core/engine/test_gevent.py _core/features/approvals/test_approval_text.py
         _core/features/approvals/test_changed_calls.py _core/features/approvals/test_open_questions.py
         _core/keys _core/runs/test_on_dead.py _core/runs/test_search.py _core/runs/within _core/telemetry

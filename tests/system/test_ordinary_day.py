@@ -7,6 +7,7 @@ retries. A call is described by what its caller got, and by the requests that th
 from __future__ import annotations
 
 import asyncio
+import re
 import smtplib
 import socket
 import threading
@@ -25,6 +26,7 @@ from support.on_each_store import log, store
 from support.stripe_server import StripeServer, stripe_server
 
 from effectlog import EffectLog, EffectLogWarning, Retry, durable_task, effect, operation_id
+from effectlog._core.decorators import declare_task, spec
 from effectlog.clients.failures import NOT_SENT
 from effectlog.destinations import STRIPE
 
@@ -154,11 +156,12 @@ async def charge_async(world: World) -> str:
 
 BANK, KEYED_BANK, CARD = at_the_bank(), at_the_bank(own_id), (charge, charge_async)
 MAIL: Request = send_mail, lambda world: asyncio.to_thread(send_mail, world)
+QUICK = Retry(delay=0)
 CAREFUL = {"in_doubt": "hold", "not_applied": NOT_SENT}
 
 # --- The days -----------------------------------------------------------------------------------------------
 
-NO_KEY, USED_UP, FALSE = "may be a duplicate", "its run key is used up", "returned False"
+USED_UP, FALSE = "its run key is used up", "returned False"
 
 
 @dataclass
@@ -182,7 +185,7 @@ def spoiled(error: str, requests: int) -> dict[str, str]:
 
 
 DAYS = {
-    "the bank is too slow": Day(BANK, "slow", **spoiled("ReadTimeout", 1), warns=NO_KEY),
+    "the bank is too slow": Day(BANK, "slow", "ReadTimeout 1, done 1", *["ReadTimeout 1, ReadTimeout 0"] * 2),
     "the bank is too slow, and gets a key": Day(KEYED_BANK, "slow", **spoiled("ReadTimeout", 1)),
     "the bank is too slow, and a person decides": Day(
         BANK, "slow", "ReadTimeout 1, done 1", *["RunHeld 1, RunHeld 0"] * 2, declared=CAREFUL
@@ -190,7 +193,9 @@ DAYS = {
     "the bank is down": Day(BANK, "down", **spoiled("ConnectError", 0), declared=CAREFUL),
     "the bank answers 503": Day(KEYED_BANK, "503", **spoiled("HTTPStatusError", 1)),
     "the bank answers 429": Day(KEYED_BANK, "429", **spoiled("HTTPStatusError", 1)),
-    "a proxy garbles the answer": Day(BANK, "garbled", **spoiled("JSONDecodeError", 1), warns=NO_KEY),
+    "a proxy garbles the answer": Day(
+        BANK, "garbled", "JSONDecodeError 1, done 1", *["JSONDecodeError 1, JSONDecodeError 0"] * 2
+    ),
     "the mail server is down": Day(MAIL, "down", **spoiled("ConnectionRefusedError", 0), declared=CAREFUL),
     "the mail is greylisted": Day(MAIL, "greylisted", **spoiled("SMTPDataError", 1), declared=CAREFUL),
     "the function's own check raises": Day(MAIL, "unconfirmed", **spoiled("LookupError", 0)),
@@ -287,7 +292,7 @@ async def lived(day: Day, world: World, function: Any, *, is_async: bool) -> tup
 @pytest.mark.parametrize("retry", ["caller", "default"])
 @pytest.mark.parametrize("name", DAYS)
 async def test_the_same_function_bare_and_decorated(
-    name: str, retry: str, is_async: bool, world: World, log: EffectLog
+    name: str, retry: str, is_async: bool, world: World, log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     day, own = DAYS[name], uuid.uuid4().hex
     bare = function_of(day, world, is_async=is_async, as_effect=lambda function: function)
@@ -295,7 +300,9 @@ async def test_the_same_function_bare_and_decorated(
     assert calls == day.bare
 
     function = function_of(day, world, is_async=is_async, as_effect=effect("send", name=own, **day.declared))
-    task = durable_task(key="order", name=own, retry=retry if retry == "caller" else Retry(delay=0))(function)
+    for module in (spec, declare_task):  # The default retries, without their pauses.
+        monkeypatch.setattr(module, "DEFAULT_RETRY", QUICK)
+    task = durable_task(key="order", name=own, retry=retry if retry == "caller" else None)(function)
     world.received.clear()
     with warnings.catch_warnings(record=True) as warned:
         warnings.simplefilter("always", EffectLogWarning)
@@ -311,4 +318,4 @@ async def test_the_same_function_bare_and_decorated(
         for attribute in ("errno", "smtp_code", "code", "http_status"):
             assert getattr(got, attribute, None) == getattr(first, attribute, None)
         if isinstance(again, Exception):
-            assert "is a replay" in again.__notes__[-1]
+            assert re.search("is a replay|has replayed this error", "".join(again.__notes__))

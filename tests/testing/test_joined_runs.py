@@ -124,7 +124,7 @@ def test_a_joined_run_gets_faults_and_its_effects_are_counted_apart() -> None:
 )
 def test_an_unsafe_effect_behind_once_is_reported(how: str, key: str, run: str) -> None:
     (problem,) = crash_matrix(caller, how, faults=("lost answer",)).problems
-    assert problem.startswith(f"effect {key!r} in {run} would happen 2 times")
+    assert problem.startswith(f"effect {key!r} in {run} stops its run after a lost answer")
     assert problem.endswith(f"[lost answer {key} in {run}]")
 
 

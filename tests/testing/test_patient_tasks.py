@@ -58,9 +58,7 @@ def test_an_idempotent_effect_survives_every_fault_without_a_warning(body) -> No
 
 
 def test_a_missing_key_is_still_found() -> None:
-    assert (
-        "would happen 2 times" in crash_matrix(patient(post_without_key), faults=("lost answer",)).problems[0]
-    )
+    assert "stops its run" in crash_matrix(patient(post_without_key), faults=("lost answer",)).problems[0]
 
 
 def test_a_bug_in_the_task_is_reported_as_its_failure() -> None:

@@ -15,7 +15,7 @@ from effectlog.testing import CrashReport, CrashResult, EffectCount, crash_matri
 FAST = Retry(delay=0.0, give_up_on=LookupError)
 CRASH = ("crash",)
 MADE = "task made to fail"
-TWICE = "effect 'undo:reserve:seat' in the undo would happen 2 times"
+STOPS = "effect 'undo:reserve:seat' in the undo stops its run after a lost answer: send operation_id()"
 
 
 def rounds(report: CrashReport) -> dict[str, CrashResult]:
@@ -116,9 +116,9 @@ def test_a_task_that_fails_and_is_undone_gets_every_fault_in_both_runs() -> None
     assert MADE not in str(report)
 
 
-def test_an_undo_that_would_happen_twice_is_reported() -> None:
+def test_an_undo_without_a_key_is_reported() -> None:
     (problem,) = crash_matrix(fails, "without key", faults=("lost answer",)).problems
-    assert problem.startswith(TWICE)
+    assert problem.startswith(STOPS)
     assert problem.endswith("[lost answer undo:reserve:seat in the undo]")
 
 
@@ -176,7 +176,7 @@ def test_a_task_that_succeeds_is_made_to_fail_with_faults_only_in_its_undo() -> 
 @pytest.mark.parametrize("task", [succeeds, succeeds_awaiting], ids=["def", "async def"])
 def test_the_unsafe_undo_of_a_task_that_succeeds_is_found(task: Any) -> None:
     (problem,) = crash_matrix(task, "without key", faults=("lost answer",)).problems
-    assert problem.startswith(TWICE)
+    assert problem.startswith(STOPS)
     assert problem.endswith(f"[{MADE}, lost answer undo:reserve:seat in the undo]")
 
 
@@ -190,7 +190,7 @@ def test_a_real_kill_finds_the_unsafe_undo_of_a_task_that_succeeds(
     # A forked process gets the same pickled arguments as a spawned one, and starts sooner.
     monkeypatch.setattr(crash_rounds, "multiprocessing", SimpleNamespace(get_context=lambda _: prepared()))
     (problem,) = crash_matrix(task, "without key", faults=CRASH, kill=True).problems
-    assert problem.startswith(TWICE)
+    assert problem.startswith("effect 'undo:reserve:seat' in the undo would happen 2 times")
     assert problem.endswith(f"[{MADE}, kill before completed undo:reserve:seat in the undo]")
 
 

@@ -59,8 +59,8 @@ def check_error(state: CallState, request: Request, *, resent: bool) -> None:
 
 def check_next_attempt(attempt: Attempt) -> None:
     """Warn as an attempt ends that another will follow, because another process may make the resend."""
-    for state in list(attempt.errors.unkeyed.values()):
-        if state.effect is not None and state.effect.unsettled:
+    for key, state in list(attempt.errors.unkeyed.items()):
+        if state.effect is not None and state.effect.unsettled and key not in attempt.errors.not_resent:
             check_resend(state)
 
 

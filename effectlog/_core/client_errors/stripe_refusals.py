@@ -50,6 +50,11 @@ class Sent(Struct):
     """What the SDK raised instead of returning a response."""
 
     @property
+    def is_unsent(self) -> bool:
+        """Whether it is a write whose every try has failed to connect."""
+        return self.writes and self.status is None and not self.may_be_applied
+
+    @property
     def may_be_applied(self) -> bool:
         if not self.writes or self.status is None:
             all_unsent = not self.lost_try and never_connected(self.error)
@@ -78,6 +83,11 @@ def follows_write(sent: Sequence[Sent], error: BaseException) -> bool:
         if one.may_be_applied and not (is_about_all_tries and any(map(one.has_raised, _with_cause(error)))):
             return True
     return False
+
+
+def is_about_unsent(sent: Sequence[Sent], error: BaseException) -> bool:
+    """Whether the error is that of a write whose tries have all failed to connect."""
+    return any(one.is_unsent and any(map(one.has_raised, _with_cause(error))) for one in sent)
 
 
 def refusal_of(sent: Sequence[Sent], error: BaseException, *, may_repeat: bool) -> StripeVerdict | None:

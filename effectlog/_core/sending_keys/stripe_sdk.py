@@ -22,7 +22,6 @@ from wrapt import register_post_import_hook
 
 from effectlog._base.contract import Destination
 from effectlog._base.internals.of_clients import has_retries
-from effectlog._base.user_warnings import warn
 from effectlog._core.client_errors.failures import never_connected
 from effectlog._core.client_errors.stripe_refusals import Sent
 from effectlog._core.context import Request, current_request, derived_key
@@ -148,6 +147,8 @@ def _sending(
             yield responded
         except BaseException as error:
             sent.error = error
+            if sent.is_unsent:
+                sending.did_nothing()
             raise
         finally:
             if identity is not None and sent.status in _UNDECIDED:
@@ -171,8 +172,9 @@ def _derive(here: Request, method: str, sent: Sent, identity: int) -> str:
     scope = "" if here.one_count else sent.account
     for other in here.to_stripe:
         counted = other.writes and other.path == sent.path and (here.one_count or other.account == scope)
-        if counted and (other.account, other.login) != (sent.account, sent.login):
-            _warn_of_shared_count(here, sent.path)
+        # Two API keys may belong to one account, so their requests can't be counted apart.
+        if counted and (other.account, other.login) != (sent.account, sent.login) and here.on_shared_count:
+            here.on_shared_count()
     operation_id = here._operation_id  # noqa: SLF001 - the property would count as the function's own read
     return f"{operation_id}:{derived_key(['stripe', method, sent.path], scope=scope)}"
 
@@ -181,18 +183,6 @@ def _hold(here: Request, why: str) -> NoReturn:
     """Raise what is not an ``Exception``, so that the function can't take it for a failure and fall back."""
     here.refused = EffectHeld(why, effect_key=here.key)
     raise here.refused
-
-
-def _warn_of_shared_count(here: Request, path: str) -> None:
-    """Two API keys may belong to one account, so their requests can't be counted apart."""
-    if here.attempt is not None and here.attempt.runtime.is_first("shared count", here.spec.name):
-        whom = "accounts in a run that 0.2 has begun" if here.one_count else "API keys"
-        warn(
-            "stripe-accounts",
-            f"effect {here.spec.name} of run {here.attempt.run_id} writes to {path} for several {whom}. Make each "
-            "account's write an effect of its own, or use one API key with stripe_account=",
-            run_id=here.attempt.run_id,
-        )
 
 
 def _check_replay(here: Request, sent: Sent) -> None:

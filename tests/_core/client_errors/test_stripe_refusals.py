@@ -22,7 +22,6 @@ import requests
 import stripe
 import tenacity
 from requests.adapters import HTTPAdapter, Retry
-from support.allowed_warnings import take_unraised
 from support.cards import lending
 from support.earlier import let_pass
 from support.own_log import log
@@ -31,6 +30,7 @@ from support.released_builds import FOURTH, ROOT, environment_of
 from support.stripe_server import StripeServer
 
 from effectlog import (
+    Applied,
     EffectConflict,
     EffectFailed,
     EffectLog,
@@ -449,14 +449,26 @@ async def test_one_account_under_two_names_drops_no_write_in_silence(
     assert (await outcome(log, task), len(server.applied)) == expected
 
 
-@pytest.mark.parametrize(("second", "warns"), [("sk_test_x", False), ("sk_test_y", True)])
-async def test_accounts_that_only_their_api_keys_name_warn(
-    second: str, warns: bool, server: StripeServer, log: EffectLog, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize(("second", "resend"), [("sk_test_x", "completed"), ("sk_test_y", "held")])
+async def test_a_resend_is_held_if_only_their_api_keys_name_the_accounts(
+    second: str, resend: str, server: StripeServer, log: EffectLog, caplog: pytest.LogCaptureFixture
 ) -> None:
-    await log.run(task_of(lambda: [charge(api_key=key) for key in ("sk_test_x", second, second)]))
-    assert (len(server.applied), caplog.text.count("several API keys")) == (3, warns)
+    def pay_out() -> None:
+        for key in ("sk_test_x", second, second):
+            charge(api_key=key)
+        if len(server.keys) == 3:
+            raise TimeoutError
+
+    task = task_of(pay_out)
+    assert [await outcome(log, task) for _ in range(2)] == ["doubt", resend]
+    for doubt in await log.list_doubts():
+        with pytest.raises(RunHeld) as held:
+            await log.run(task)
+        assert "resolve it as applied" in "".join(held.value.__notes__)
+        await log.resolve(doubt.run_id, "pay", Applied(None), by="Ada")
+    assert await outcome(log, task) == "completed"
+    assert (len(server.applied), len(server.keys)) == (3, 3 if resend == "held" else 6)
     assert "sk_test" not in caplog.text
-    assert take_unraised() == ["stripe-accounts"] * warns
 
 
 @pytest.mark.history
@@ -480,7 +492,6 @@ def test_a_request_of_0_2_is_not_repeated_under_another_key(
             command, env=environment, cwd=tmp_path, capture_output=True, text=True, check=False
         )
         assert done.stdout == f"{expected}\n", done.stderr
-    assert "0.2 has begun" in done.stderr
     assert len(server.applied) == 2
     assert set(server.keys) == {name.split()[1] for name in server.applied}
 

@@ -6,13 +6,25 @@ import itertools
 from collections.abc import Iterator
 
 import pytest
-from msgspec.structs import fields
+from msgspec.structs import fields, replace
 
 from effectlog._base.contract import Verdict
 from effectlog._core.effects.error_policy import Facts, Outcome, decide, means_not_sent
 
 RESENT = {"alone": False, "after_lost": True}
 REPEATED_400 = {"by_stripe": "refused", "repeated": 400}
+LOST = {"needs_key": True, "cut_off": True, "by_client": True}
+NOT_TAKEN = {"needs_key": True, "not_taken": True, "by_client": True}
+ABOUT_COPIES = (
+    "crashed",
+    "not_taken",
+    "cut_off",
+    "by_client",
+    "seen_write",
+    "has_key",
+    "needs_key",
+    "own_retry",
+)
 ROWS = {
     "1 exists": (Facts(verdict=Verdict.APPLIED, final=True), Verdict.APPLIED),
     "1 in flight": (Facts(verdict=Verdict.IN_FLIGHT, final=True), Verdict.IN_FLIGHT),
@@ -45,7 +57,21 @@ ROWS = {
     "9 not before an undo": (Facts(only_asks=True, by_model=True, would_undo=True), Outcome.IN_DOUBT),
     "10": (Facts(only_asks=True, cancelled=True, would_undo=True, **RESENT), Outcome.CLEARED),
     "10 only for a model": (Facts(cancelled=True), Outcome.IN_DOUBT),
-    "11": (Facts(unconnected=True), Outcome.IN_DOUBT),
+    "11 allows copies": (Facts(**LOST | {"needs_key": False}), Outcome.IN_DOUBT),
+    "11 has a key": (Facts(**LOST, has_key=True), Outcome.IN_DOUBT),
+    "11 a crash": (Facts(**LOST, crashed=True), Outcome.IN_DOUBT),
+    "12": (Facts(**NOT_TAKEN), Outcome.IN_DOUBT),
+    "12 not after a write": (Facts(**NOT_TAKEN, seen_write=True), Outcome.NOT_RESENT),
+    "13": (Facts(needs_key=True, deduplicates=True, by_client=True), Outcome.IN_DOUBT),
+    "13 not if cut off": (Facts(**LOST, deduplicates=True), Outcome.NOT_RESENT),
+    "14": (Facts(needs_key=True, own_retry=True), Outcome.IN_DOUBT),
+    "14 not a client's": (Facts(needs_key=True, own_retry=True, by_client=True), Outcome.NOT_RESENT),
+    "14 not after a write": (Facts(needs_key=True, own_retry=True, seen_write=True), Outcome.NOT_RESENT),
+    "15": (Facts(needs_key=True), Outcome.NOT_RESENT),
+    "15 after row 2": (
+        Facts(needs_key=True, final=True, turned_away=True, after_write=True, **RESENT),
+        Outcome.NOT_RESENT,
+    ),
 }
 
 
@@ -55,9 +81,10 @@ def test_each_row_of_the_table_gives_its_outcome(facts: Facts, outcome: Outcome 
 
 
 def possible_facts() -> Iterator[Facts]:
-    """Yield every combination that a call can have, without a contract's verdict or a model."""
+    """Yield every combination of facts, without a contract's verdict, a model or a missing key."""
     values = {one.name: (False, True) for one in fields(Facts) if one.type is bool}
     values |= {"only_asks": (False,), "by_model": (True,), "cancelled": (True,), "would_undo": (False,)}
+    values |= dict.fromkeys(ABOUT_COPIES, (False,))
     values |= {"by_stripe": (None, "declined", "refused"), "repeated": (0, 400, 402, 500)}
     for combination in itertools.product(*values.values()):
         facts = Facts(**dict(zip(values, combination, strict=True)))
@@ -81,3 +108,9 @@ def test_no_combination_of_facts_takes_a_guess_for_proof() -> None:
             assert not facts.after_write, facts
         if not facts.repeated:
             assert outcome not in (Outcome.KEY_SPENT, Outcome.STUCK), facts
+
+
+def test_a_missing_key_only_ever_stops_the_resend_of_a_doubt() -> None:
+    for facts in possible_facts():
+        outcome, keyless = decide(facts), decide(replace(facts, **LOST))
+        assert keyless is (Outcome.NOT_RESENT if outcome is Outcome.IN_DOUBT else outcome), facts

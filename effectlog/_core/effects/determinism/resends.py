@@ -204,7 +204,9 @@ class Resends:
         The run is held, but tries again more and more rarely. The cause may be an outage of something else.
         """
         attempt, idle = self._attempt, self._idle_attempts()
-        old = {key: one for key, one in self.replayed.items() if key not in self._caught.new}
+        # An approval would resend no effect that lacks a key. Its doubt must be resolved first.
+        left_out = self._caught.new | attempt.errors.not_resent.keys()
+        old = {key: one for key, one in self.replayed.items() if key not in left_out}
         if not old or not may_ask_to_resend(attempt):
             return None
         before = [one for one in attempt.run.attempts if one.number < attempt.fence.attempt]

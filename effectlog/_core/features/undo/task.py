@@ -27,7 +27,7 @@ from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.changed_keys import EarlierRecords
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.registry import declared_effects
-from effectlog._core.decorators.spec import Annotation, EffectCall, EffectSpec, TaskSpec
+from effectlog._core.decorators.spec import DEFAULT_RETRY, Annotation, EffectCall, EffectSpec, TaskSpec
 from effectlog._core.effects.replay import action_for, recorded_result, released
 from effectlog._core.features.approvals.declared import Approval
 from effectlog._core.features.once.marks import joined_runs
@@ -95,7 +95,8 @@ def with_undo_tasks(tasks: Mapping[str, TaskSpec]) -> Mapping[str, TaskSpec]:
 
 
 def undo_task(task: TaskSpec) -> TaskSpec:
-    return _undo_task(task.names, task.retry, task.concurrency, task.priority, task.queue)
+    declared = None if task.retry is DEFAULT_RETRY else task.retry
+    return _undo_task(task.names, declared, task.concurrency, task.priority, task.queue)
 
 
 def is_undo_task(task: TaskSpec) -> bool:
@@ -110,14 +111,10 @@ def limit_names(task: TaskSpec) -> tuple[str, ...]:
 
 @lru_cache(maxsize=4096)  # A worker asks for its tasks before each claim.
 def _undo_task(
-    names: tuple[str, ...], retry: Retry, concurrency: int | None, priority: int, queue: str | None
+    names: tuple[str, ...], retry: Retry | None, concurrency: int | None, priority: int, queue: str | None
 ) -> TaskSpec:
     name, *aliases = (PREFIX + name for name in names)
     anything = Annotation(_undo_all, lambda _: Any)
-    # A task may give up at its first error, but its undo shouldn't.
-    attempts = max(retry.max_attempts, Retry().max_attempts)
-    kind = Patient if isinstance(retry, Patient) else Retry
-    own = kind(attempts, retry.max_crashes, retry.delay, retry.backoff, retry.max_delay, retry.jitter)
     signature = inspect.signature(_undo_all)
     return TaskSpec(
         name,
@@ -126,12 +123,19 @@ def _undo_task(
         signature,
         anything,
         anything,
-        own,
+        DEFAULT_RETRY if retry is None else _retry_of_undo(retry),
         tuple(aliases),
         concurrency=concurrency,
         priority=priority,
         queue=queue,
     )
+
+
+def _retry_of_undo(retry: Retry) -> Retry:
+    """A task may give up at its first error, but its undo shouldn't."""
+    attempts = max(retry.max_attempts, DEFAULT_RETRY.max_attempts)
+    kind = Patient if isinstance(retry, Patient) else Retry
+    return kind(attempts, retry.max_crashes, retry.delay, retry.backoff, retry.max_delay, retry.jitter)
 
 
 async def _undo_all() -> dict[str, list[str]]:

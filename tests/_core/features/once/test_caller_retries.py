@@ -411,5 +411,5 @@ def test_the_crash_matrix_calls_again(keyed: bool) -> None:
             operation_id()
 
     report = crash_matrix(task_of(charge), faults=("lost answer", "destination down"))
-    assert {result.state for result in report.results} == {"succeeded"}
-    assert ["would happen 2 times" in problem for problem in report.problems] == [True] * (not keyed)
+    assert {result.state for result in report.results} == {"succeeded", "succeeded" if keyed else "failed"}
+    assert ["stops its run" in problem for problem in report.problems] == [True] * (not keyed)
