@@ -49,6 +49,7 @@ UNDER_DEFAULTS = {
     app.charges_barely: ("bare-failed", "bare-retried", "bare-unsent-failed", "bare-bug-failed"),
     app.charges_once: ("bare-once-failed", "bare-once-bug-retried"),
     app.charges_patiently: ("bare-held",),
+    app.pays_with_two_logins: ("logins-failed",),
     app.goes_on_from_a_doubt: ("bare-waiting",),
     app.is_declined_after_a_doubt: ("declined-late-held",),
     app.counts_failures: ("counted-held", "counted-runs-held"),
@@ -232,19 +233,14 @@ def help_the_worker(log: SyncLog) -> None:
     until(lambda: runs["put-off"].record().error)
     until(lambda: "over" in {mark.kind for mark in runs["too-late"].record().marks})
     until(lambda: any(schedule.last_run for schedule in log.list_schedules()))
-    until(lambda: is_held_or_hurried(runs["bare-held"]))
     for order in BY_STATE:
         runs.reach(order.rpartition("-")[2].replace("retried", "failed"), order)
-    runs.enqueue(log, app.charges_patiently, "bare-patient")
-    until(lambda: (error := runs["bare-patient"].record().error) and "not sent again yet" in error.message)
-
-
-def is_held_or_hurried(run: SyncRun[Any]) -> bool:
-    """A patient run is held after its fourth request, which is due only after an hour."""
-    if run.record().state == "held":
-        return True
-    command("retry", "--now", run.id).wait()
-    return False
+    runs.enqueue(log, app.charges_patiently, "bare-unsent-patient")
+    until(
+        lambda: (
+            (error := runs["bare-unsent-patient"].record().error) and "not sent again yet" in error.message
+        )
+    )
 
 
 def interrupt_payments(log: SyncLog) -> None:

@@ -100,6 +100,7 @@ ENDS = {
     **dict.fromkeys(("counted-held", "counted-runs-held", "grouped-failed", "grouped-retried"), "'all sent'"),
     "astray-waiting": "'ch_astray-waiting/new'",
     "untracked-waiting": "'ch_untracked-waiting'",
+    "logins-failed": "'paid logins-failed'",
     "bare-waiting": "'ch_bare-waiting'",
     **{f"{kind}-held": f"'wired {kind}-held'" for kind in ("over", "careful", "warned")},
     **{
@@ -110,7 +111,7 @@ ENDS = {
             ("warned", "'ch_{}/new'", "waiting failed retried"),
             ("refunded", "'ch_{}/shipping'", "failed retried"),
             ("unmailed", "'paid before'", "failed retried"),
-            ("bare", "'charged {}'", "held patient failed retried unsent-failed bug-failed"),
+            ("bare", "'charged {}'", "held patient failed retried unsent-patient unsent-failed bug-failed"),
             ("bare-once", "'charged {}'", "failed bug-retried"),
             ("killed", "'charged {}'", "bare"),
             ("acme", "['ch_{}', 'acme']", "waiting failed retried"),
@@ -264,7 +265,10 @@ def test_a_worker_finishes_stored_runs_and_resends_no_completed_effect(
                 opened.sync.get_run(run_id).retry()
         if opened.sync.list_runs(task=app.pays_by_card):
             pay_by_card(app)
-        bring_to_their_ends(opened.sync, store, stored.keys() - undone.keys())
+        stopped = bring_to_their_ends(opened.sync, store, stored.keys() - undone.keys())
+        assert bool(stopped) == ("logins:logins-failed" in dict(requests(sample / "ledger.jsonl"))), (
+            "a doubt without a key goes on unless the sample's build has stopped it"
+        )
         found = contents(opened.sync)["runs"]
     ledger = requests(sample / "ledger.jsonl") + requests(app.LEDGER)
     sent = Counter(operation for _, operation in ledger)
@@ -296,8 +300,12 @@ def check_requests(before: dict[str, Any], after: dict[str, Any], sent: Counter[
     assert all(effect["requests"] == sent[effect["operation_id"]] == 1 for effect in effects.values())
 
 
-def bring_to_their_ends(log: SyncLog, store: str, run_ids: Any) -> None:
-    """Let a worker go on with the runs, in rounds: before each of them, people answer and years pass."""
+def bring_to_their_ends(log: SyncLog, store: str, run_ids: Any) -> list[str]:
+    """Let a worker go on with the runs, in rounds: before each of them, people answer and years pass.
+
+    Return the keys of the effects without a key whose doubts a retry has not got past.
+    """
+    stopped = []
     place = Schema(store, "effectlog") if store.startswith("postgresql:") else File(store)
     while unfinished := [
         run
@@ -312,6 +320,11 @@ def bring_to_their_ends(log: SyncLog, store: str, run_ids: Any) -> None:
                 timeout=600,
                 interval=0.05,
             )
+        for doubt in log.list_doubts():
+            if doubt.state == "failed" and doubt.effect.key.startswith("bare:"):
+                stopped.append(doubt.effect.key)
+                log.resolve(doubt.run_id, doubt.effect.key, NotApplied(), by="Ada")
+    return stopped
 
 
 def is_at_work(run: RunSummary) -> bool:
