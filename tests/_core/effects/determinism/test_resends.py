@@ -134,7 +134,9 @@ async def test_a_rejected_resend_that_the_task_raises_fails_a_patient_run_at_onc
 
 
 async def test_a_fail_over_through_threads_is_not_resent_for_its_siblings_error(log: EffectLog) -> None:
-    async def order(number: str) -> None:
+    async def order(number: str, first_is_paid: asyncio.Event) -> None:
+        if number == "2" and not is_first():  # Or its request could overtake the replay of "b1".
+            await first_is_paid.wait()
         with suppress(ConnectionRefusedError):
             await asyncio.to_thread(send, f"a{number}")
             return
@@ -143,10 +145,9 @@ async def test_a_fail_over_through_threads_is_not_resent_for_its_siblings_error(
         await asyncio.to_thread(send, f"b{number}")
         first_is_paid.set()
 
-    first_is_paid = asyncio.Event()
-
     async def both() -> None:
-        await asyncio.gather(order("1"), order("2"))
+        first_is_paid = asyncio.Event()
+        await asyncio.gather(order("1", first_is_paid), order("2", first_is_paid))
 
     current.down("a1", "a2", "b2")
     await log.run(task(both))

@@ -114,7 +114,7 @@ MUTABLE: list[Any] = [
     doubt_module._mark_id,
     doubt_module._miss_conditions,
     doubt_module._settle_not_applied,
-    doubt_module._settle,
+    doubt_module.resolve,
     call_module.Call._may_resend,
     call_module.Call._after_store_refused,
     call_module.Call._record_start,

@@ -12,7 +12,7 @@ _WHY = {
         "Journal.learn",
         "Call._after_store_refused",
         "Call._record_start",
-        "_settle",
+        "resolve",
         "_question",
         "_raise_refused",
         "park",
