@@ -10,7 +10,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
-from effectlog._base.error_info import DOUBT_HEADING, leaves, passed_on, with_causes
+from effectlog._base.error_info import leaves, passed_on, with_causes
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.writes import post_note
 from effectlog._core.client_errors.http_status import names_status
@@ -19,8 +19,7 @@ from effectlog._core.effects.determinism.fallbacks import is_time_limit, raisers
 from effectlog._core.effects.determinism.harmless import is_alert
 from effectlog._core.effects.determinism.lost_answers import encoded, has_lost_answer
 from effectlog._core.effects.error_fields import as_raised
-from effectlog._core.effects.loaded_rows import loaded
-from effectlog._core.effects.settle_doubt import resolve
+from effectlog._core.effects.settle_doubt import raise_again, resolve
 from effectlog.errors import CodecUnavailable
 from effectlog.store import mark_forms as forms
 from effectlog.store.rows import EffectRow
@@ -62,12 +61,8 @@ async def instead_of_resend(state: CallState, effect: EffectRow) -> BaseExceptio
     if effect.key in attempt.errors.not_resent or (attempt.task.by_caller and attempt.task.is_patient):
         state.hold(_WHY)
     attempt.errors.not_resent[effect.key] = True
-    attempt.errors.raised_again += ((error, f"effect {effect.key!r} was not sent again"),)
-    vars(error)["__notes__"] = notes = ["effectlog has replayed this error, and has sent nothing."]
-    if effect.error is not None and effect.error.traceback:
-        notes.append(f"\n{DOUBT_HEADING}\n\n{effect.error.traceback}")
-    await loaded(attempt, vars(error))
-    raise error
+    replayed = "effectlog has replayed this error, and has sent nothing."
+    return await raise_again(attempt, effect, error, replayed, f"effect {effect.key!r} was not sent again")
 
 
 # --- The end of the run -------------------------------------------------------------------------------------
