@@ -75,17 +75,22 @@ class Stop(NamedTuple):
     holds: tuple[str, ...] = ()
 
 
-def stopped(attempt: Attempt) -> tuple[str, ...]:
+def _stopped(attempt: Attempt) -> tuple[str, ...]:
     """Return the keys of the effects that this attempt has found stopped, and that are still in doubt."""
     return tuple(key for key in sorted(attempt.errors.not_resent) if attempt.journal[key].unsettled)
 
 
+def cancelled(attempt: Attempt) -> tuple[str, ...]:
+    """Return those of them whose callers were cancelled, and that the task hasn't gone on from."""
+    return tuple(key for key in _stopped(attempt) if key in attempt.calls.given_up)
+
+
 def stop_by(attempt: Attempt, error: BaseException) -> Stop:
     """Decide whether the error that ends the attempt ends the run too."""
-    if not (keys := stopped(attempt)):
+    if not (keys := _stopped(attempt)):
         return Stop()
-    if any(map(is_time_limit, passed_on([error], context=True))) and attempt.calls.given_up.keys() & keys:
-        return Stop(holds=keys)
+    if any(map(is_time_limit, passed_on([error], context=True))) and (cut_off := cancelled(attempt)):
+        return Stop(holds=cut_off)
     only_stops = raisers(attempt, with_causes(error)) <= {*keys}
     # An alert's error may have replaced that of the effect that it reports, which a retry would send.
     own = {key for key in keys if only_stops or not is_alert(attempt.marks.rows, attempt.journal[key])}
@@ -98,4 +103,5 @@ def stop_by(attempt: Attempt, error: BaseException) -> Stop:
     is_idle = is_replayed and only_stops and attempt.run.row.errors + 1 >= _MOST_ERRORS
     if not (is_raised or is_idle):
         return Stop()
-    return Stop(holds=keys) if attempt.task.is_patient else Stop(fails=True)
+    raised = tuple(key for key in keys if any(key in found for found in behind))
+    return Stop(holds=raised or keys) if attempt.task.is_patient else Stop(fails=True)

@@ -18,7 +18,17 @@ from support.on_each_store import log, reached, store
 from support.polling import eventually
 from support.terminal import Terminal
 
-from effectlog import EffectLog, Retry, RunFailed, RunHeld, SlowDown, durable_task, effect, operation_id
+from effectlog import (
+    EffectLog,
+    Retry,
+    RunFailed,
+    RunHeld,
+    SlowDown,
+    current_attempt,
+    durable_task,
+    effect,
+    operation_id,
+)
 
 __all__ = ["log", "store"]
 pytestmark = allows("caught-doubt", "no-key")
@@ -219,6 +229,32 @@ async def test_a_time_limit_sends_no_copy(log: EffectLog, limit: str, retry: str
     obey(error)
     shop.deploy("charge", charge, in_doubt="resend")
     assert await log.run(task) == "charge"
+
+
+async def test_a_tasks_timeout_after_best_effort_work_is_retried(log: EffectLog) -> None:
+    async def pay() -> str:
+        with suppress(TimeoutError):
+            shop.send("track")
+        if current_attempt().number == 1:
+            await asyncio.Event().wait()
+        return shop.send("charge")
+
+    shop = Shop(track=[TimeoutError])
+    assert await log.run(shop.task(pay, "own", timeout=1)) == "charge"
+    assert shop.requests == {"track": 1, "charge": 1}
+
+
+async def test_a_run_is_held_for_the_stop_that_it_has_raised(log: EffectLog) -> None:
+    def pay() -> str:
+        with suppress(TimeoutError):
+            shop.send("audit")
+        return shop.send("read")
+
+    shop = Shop(audit=[TimeoutError], read=[TimeoutError])
+    error = await stopped(log, task := shop.task(pay, "patient"))
+    shop.deploy("read", in_doubt="resend")
+    obey(error)
+    assert (await log.run(task), shop.requests) == ("read", {"audit": 1, "read": 2})
 
 
 async def test_a_cancelled_run_is_not_resent_by_its_retry(log: EffectLog) -> None:
