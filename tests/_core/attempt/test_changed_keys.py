@@ -9,19 +9,17 @@ import subprocess
 import sys
 import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from typing import Any
 
 import pytest
-from support.allowed_warnings import allows, take_unraised
-from support.hidden_keys import is_hidden
 from support.on_each_store import asked, log, reached, store
 from support.polling import eventually
 from support.providers import answer, question_of
 
-from effectlog import EffectLog, RunFailed
+from effectlog import EffectLog, RunFailed, RunHeld
 from effectlog._core.decorators.registry import _tasks
 
 __all__ = ["log", "store"]
@@ -39,6 +37,7 @@ def stop():
 
 task = durable_task(name=__name__, retry=Retry(max_attempts=1))
 """
+CHANGED = "An effect's key has changed"
 _numbers = itertools.count()
 
 
@@ -70,9 +69,6 @@ class Shop:
         with warnings.catch_warnings(record=True) as self.warnings:
             warnings.simplefilter("always")
             yield
-
-    def said(self, words: str) -> list[warnings.WarningMessage]:
-        return [one for one in self.warnings if words in str(one.message)]
 
     async def fail(self, log: EffectLog, source: str, key: str) -> Any:
         job = self.deploy(source, key, first=True).with_options(idempotency_key="one")
@@ -171,7 +167,6 @@ def test_a_killed_run_keeps_its_operation_under_a_new_key(
     *charges, result = (first.stdout + second.stdout).splitlines()
     assert (first.returncode, result) == (-9, "ch_1"), second.stderr
     assert (len(charges), len(set(charges))) == (requests, 1)
-    assert second.stderr.count("under a new key") == 1
 
 
 # --- Records that are found ---------------------------------------------------------------------------------
@@ -179,26 +174,11 @@ def test_a_killed_run_keeps_its_operation_under_a_new_key(
 LOOP = program("done = [pay(n) for n in (1, 2)]; stop(); return [*done, pay(3)]")
 
 
-async def test_a_loop_replays_each_call_and_sends_the_rest_with_one_warning(
-    log: EffectLog, shop: Shop
-) -> None:
+async def test_a_loop_replays_each_call_and_sends_the_rest(log: EffectLog, shop: Shop) -> None:
     assert await shop.rekey(log, LOOP, "'old:{n}'", "'new:{n}'") == [1, 2, 3]
-    assert shop.sent == [1, 2, 3]
-    (warning,) = shop.warnings
-    assert "same arguments under 'old:1'" in str(warning.message)
-    assert is_hidden("old:1", warning.message)
-    assert "pay(n)" in shop.file.read_text().splitlines()[warning.lineno - 1]
+    assert (shop.sent, shop.warnings) == ([1, 2, 3], [])
     record = await (await log.find_run(shop.name, "one")).record()
     assert sorted(effect.key for effect in record.effects) == ["new:3", "old:1", "old:2"]
-
-
-async def test_the_warning_is_logged_where_warnings_are_errors(
-    one_log: EffectLog, shop: Shop, caplog: pytest.LogCaptureFixture
-) -> None:
-    await shop.fail(one_log, LOOP, "'old:{n}'")
-    assert await shop.resume(one_log, LOOP, "'new:{n}'") == [1, 2, 3]
-    assert "under a new key" in caplog.text
-    assert take_unraised() == ["changed-key"]
 
 
 @pytest.mark.parametrize(
@@ -310,7 +290,6 @@ async def test_a_template_may_read_stored_fields(one_log: EffectLog, shop: Shop)
     assert len(shop.sent) == 1
 
 
-@allows("changed-key")
 async def test_an_approved_call_is_neither_asked_about_nor_sent_again(log: EffectLog, shop: Shop) -> None:
     source = program("pay(1); stop()", options="approval='Pay {n}?'")
     run = await log.enqueue(shop.deploy(source, "'old:{n}'", first=True).with_options(idempotency_key="one"))
@@ -322,7 +301,6 @@ async def test_an_approved_call_is_neither_asked_about_nor_sent_again(log: Effec
     assert (shop.sent, len((await run.record()).questions)) == ([1], 1)
 
 
-@allows("changed-key")
 async def test_a_doubt_keeps_its_policy(one_log: EffectLog, shop: Shop) -> None:
     source = program("pay(1)", options="in_doubt='hold'").replace("return len(sent)", "raise TimeoutError")
     run = await one_log.enqueue(shop.deploy(source, "'old:{n}'", first=True))
@@ -336,7 +314,6 @@ async def test_a_doubt_keeps_its_policy(one_log: EffectLog, shop: Shop) -> None:
     assert (record.state, shop.sent) == ("held", [1])
 
 
-@allows("changed-key")
 async def test_an_undo_finds_the_refund_that_the_body_made_under_the_old_key(
     log: EffectLog, shop: Shop
 ) -> None:
@@ -349,7 +326,6 @@ async def test_an_undo_finds_the_refund_that_the_body_made_under_the_old_key(
     assert shop.sent == [1, 2, -1, -2]
 
 
-@allows("changed-key")
 async def test_records_are_found_after_a_secret_is_rotated(store: str, shop: Shop) -> None:
     async with EffectLog(store, fingerprint_secret="old") as log:
         await shop.fail(log, LOOP, "'old:{n}'")
@@ -409,9 +385,8 @@ async def test_equal_fingerprints_that_prove_nothing_drop_no_payment(
     source, key = APART[reason]
     await shop.rekey(one_log, source, key, key, approves=True)
     assert len(shop.sent) == 2
-    warning, *_ = shop.said("counts as a new operation")
-    assert reason in str(warning.message)
-    assert warning.filename == str(shop.file)
+    (question,) = (await (await one_log.find_run(shop.name, "one")).record()).questions
+    assert (CHANGED in question.text) is key.startswith("str(")  # Only those declarations differ.
 
 
 async def test_instalments_that_replay_in_order_cause_no_warning(one_log: EffectLog, shop: Shop) -> None:
@@ -424,4 +399,105 @@ async def test_a_new_key_gets_past_a_final_error(one_log: EffectLog, shop: Shop)
     source = program("pay(1)", options="final=RuntimeError").replace("return len(sent)", "stop()")
     await shop.rekey(one_log, source, "'old:{n}'", "'new:{n}'")
     assert shop.sent == [1, 1]
-    assert not shop.said("may be a duplicate")
+
+
+# --- Records about which a person decides -------------------------------------------------------------------
+
+SEVERAL = "done = [pay(n) for n in (1, 2)]; stop(); return [*done, pay(3)]"
+UNPROVEN = {
+    "ignore=": program(SEVERAL, "n, client=None", "ignore='client'"),
+    "a copy is allowed": program(SEVERAL, "n, client=None", "ignore='client', in_doubt='resend'"),
+    "an approval": program(
+        SEVERAL, "n, m=None", "ignore='m', approval='Pay {n}?', approval_if=lambda **_: False"
+    ),
+    "a method": (
+        "class Till:\n    @effect(key=KEY)\n    def pay(self, n): sent.append(n); return len(sent)\n"
+        f"pay = Till().pay\n@task\nasync def job(): {SEVERAL}"
+    ),
+    "side by side": program(
+        "done = await asyncio.gather(pay(1), pay(2)); stop(); return [*sorted(done), await pay(3)]",
+        "n, client=None",
+        "ignore='client'",
+        kind="async def",
+    ),
+}
+
+
+async def answering(log: EffectLog, shop: Shop, source: str, verb: str) -> tuple[Any, list[str]]:
+    """Resume the run under a new key. Return its result, and the questions that got this answer."""
+    run, asked = await shop.fail(log, source, "'old:{n}'"), []
+    job = shop.deploy(source, "'new:{n}'", first=False).with_options(idempotency_key="one")
+    await run.retry()
+    while len(asked) < 5:
+        with suppress(RunHeld):
+            return await log.run(job), asked
+        for question in await log.list_questions():
+            asked.append(question.text)
+            await answer(log, verb, question)
+    raise AssertionError(asked)
+
+
+@pytest.mark.parametrize("case", UNPROVEN)
+async def test_a_rejected_request_gets_the_record_under_the_old_key(
+    log: EffectLog, shop: Shop, case: str
+) -> None:
+    result, asked = await answering(log, shop, UNPROVEN[case], "reject")
+    assert (result, sorted(shop.sent)) == ([1, 2, 3], [1, 2, 3])
+    assert [
+        f"{CHANGED}: this run has recorded the same arguments as effect 'old:" in one for one in asked
+    ] == [True] * 2
+
+
+async def test_an_approved_request_is_sent_as_another_operation(one_log: EffectLog, shop: Shop) -> None:
+    result, _ = await answering(one_log, shop, UNPROVEN["ignore="], "approve")
+    assert (result, shop.sent) == ([3, 4, 5], [1, 2, 1, 2, 3])
+
+
+async def test_a_rejection_during_the_attempt_gets_the_record_too(one_log: EffectLog, shop: Shop) -> None:
+    body = "both = await asyncio.gather(pay(1), beside()); stop(); return both[0]"
+    beside = "async def beside():\n    while not FIRST and 'answered' not in sent: await asyncio.sleep(0.01)"
+    source = program(body, "n, client=None", "ignore='client'", beside, "async def")
+    run = await shop.fail(one_log, source, "'old:{n}'")
+    shop.deploy(source, "'new:{n}'", first=False)
+    await run.retry()
+    async with one_log.worker():
+        await answer(one_log, "reject", *await eventually(one_log.list_questions))
+        await eventually(run.record, lambda record: len(record.attempts) > 2)
+        shop.sent.append("answered")
+        await reached(run, "succeeded")
+    assert ((await run.record()).result, shop.sent) == (1, [1, "answered"])
+
+
+async def test_a_task_that_asks_no_person_fails_until_the_key_is_restored(
+    one_log: EffectLog, shop: Shop
+) -> None:
+    source = (
+        "task = durable_task(name=__name__, retry=Retry(max_attempts=1), on_divergence='fail')"
+        + UNPROVEN["ignore="]
+    )
+    with pytest.raises(RunFailed, match=r"under the key 'old:1'\. Restore the effect's key"):
+        await shop.rekey(one_log, source, "'old:{n}'", "'new:{n}'")
+    assert (await shop.resume(one_log, source, "'old:{n}'"), shop.sent) == ([1, 2, 3], [1, 2, 3])
+
+
+async def test_the_advice_after_a_conflict_sends_each_call_once(one_log: EffectLog, shop: Shop) -> None:
+    source = program("return pay(1), pay(2)", "n, client=None", "ignore='client'")
+    run = await shop.fail(one_log, source, "'pay'")
+    assert "reject a retry's question about that changed key" in (await run.record()).error.message
+    job = shop.deploy(source, "'pay:{n}'", first=False).with_options(idempotency_key="one")
+    await run.retry()
+    await answer(one_log, "reject", await question_of(one_log, job))
+    assert (await one_log.run(job), shop.sent) == ((1, 2), [1, 2])
+
+
+async def test_an_undo_leaves_a_refund_under_an_unproven_key_to_a_person(
+    one_log: EffectLog, shop: Shop
+) -> None:
+    refund = "@effect(key=KEY, ignore='client')\ndef refund(n, client=None):\n    sent.append(-n)\n"
+    source = refund + program("pay(1); refund(1); stop()", options="undo=refund").replace("KEY", "'pay:{n}'")
+    run = await shop.fail(one_log, source, "'old:{n}'")
+    shop.deploy(source, "'new:{n}'", first=False)
+    async with one_log.worker():
+        undo = await run.undo(by="ann")
+        assert (await reached(undo, "held", "succeeded")).state == "held"
+    assert shop.sent == [1, -1]

@@ -9,6 +9,7 @@ import re
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
 from typing import Any
 
 import pytest
@@ -91,7 +92,7 @@ def lone(n: int) -> str:
 
 @durable_task
 def maps_without_bind() -> list[str]:
-    with ThreadPoolExecutor(4) as pool:
+    with ThreadPool(4) as pool:
         return list(pool.map(lone, range(8)))
 
 
@@ -101,7 +102,7 @@ async def test_a_pool_of_ones_own_journals_with_bind(log: EffectLog) -> None:
     assert sorted(calls) == list(range(8))
 
 
-async def test_a_pool_without_bind_warns_once_and_runs_unjournaled(log: EffectLog) -> None:
+async def test_another_kind_of_pool_without_bind_warns_once_and_runs_unjournaled(log: EffectLog) -> None:
     with pytest.warns(EffectLogWarning, match=r"lone was called outside any attempt.*bind") as caught:
         record = await executed(log, maps_without_bind)
     assert len([w for w in caught if "lone" in str(w.message)]) == 1

@@ -66,7 +66,7 @@ def test_the_function_gets_the_callers_objects_and_nothing_keeps_them(tmp_path, 
         assert shop.pay(1, "secret card", api_key="another secret") == 5
         assert shop.keys == ["secret key", "another secret"]
         (record,) = log.sync.list_runs()
-    assert record.args == {"order": 1, "(ignored)": ["api_key", "card", "self"]}
+    assert record.args == {"order": 1, "cents": 5, "(ignored)": ["api_key", "card", "self"]}
     assert b"secret" not in b"".join(file.read_bytes() for file in tmp_path.glob("*.db*") if file.is_file())
     assert "secret" not in caplog.text
     assert not recwarn.list

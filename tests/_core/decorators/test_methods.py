@@ -1,7 +1,6 @@
 """A task on a class is as durable as a function, in every form and under every parameter name it may have."""
 
 import asyncio
-import inspect
 from typing import Any
 
 import pytest
@@ -58,10 +57,11 @@ async def test_class_and_static_methods_are_enqueued_and_run(log: EffectLog, for
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_called_directly_they_are_plain(form: str) -> None:
-    value = getattr(Orders, form)(7)
+async def test_called_directly_they_make_a_run(log: EffectLog, form: str) -> None:
+    value = await asyncio.to_thread(getattr(Orders, form), 7)
     if asyncio.iscoroutine(value):
-        value = asyncio.run(value)
+        value = await value
+    assert [run.result for run in await log.list_runs()] == [value]
     assert value == ("Orders 7" if form.startswith("class") else "static 7")
 
 
@@ -102,5 +102,5 @@ async def test_a_run_never_gets_another_class_than_it_was_asked_for(log: EffectL
         with pytest.raises(ConfigurationError, match=rf"Returns\.{form} is inherited: .* executed on Orders"):
             await call()
     assert await log.list_runs() == []
-    called = task(1)
-    assert (await called if inspect.iscoroutine(called) else called) == "Returns 1"
+    with pytest.raises(ConfigurationError, match=r"is inherited: .*__wrapped__"):
+        task(1)

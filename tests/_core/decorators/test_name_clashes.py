@@ -108,7 +108,7 @@ def test_a_notebook_may_run_a_cell_again_and_change_the_function() -> None:
     for execution in (1, 2, 3):
         source = f"from effectlog import durable_task\n@durable_task\ndef cell():\n    return {execution}\n"
         exec(compile(source, f"/tmp/ipykernel_4711/{execution}.py", "exec"), namespace)
-        assert namespace["cell"]() == execution
+        assert namespace["cell"].__wrapped__() == execution
         assert registered()["registry_notebook.cell"].function() == execution
 
 
@@ -137,7 +137,7 @@ def test_two_functions_of_one_def_are_refused_while_both_are_in_use() -> None:
         declared(3)
     del key
     again = declared(4)
-    assert registered()[name].function() == again() == 4, "nobody can mean the first one any more"
+    assert registered()[name].function() == again.__wrapped__() == 4, "nobody can mean the first one any more"
 
 
 def logged(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -190,9 +190,9 @@ def test_a_function_that_refers_to_itself_can_be_declared_again() -> None:
     def declare() -> Any:
         @durable_task(name="registry.refers to itself")
         def again(n: int) -> int:
-            return 0 if n == 0 else again(n - 1)
+            return 0 if n == 0 else again.__wrapped__(n - 1)
 
-        return again(2)
+        return again.__wrapped__(2)
 
     assert declare() == declare() == 0
 
@@ -238,12 +238,12 @@ def test_a_fixture_may_make_its_effects_and_tasks_for_each_test() -> None:
 
     for answer in (1, 2):
         made = make(answer)
-        assert made() == answer
+        assert made.__wrapped__() == answer
         del made
     kept = make(3)
     with pytest.raises(ConfigurationError, match="both in use"):
         make(4)
-    assert kept() == 3
+    assert kept.__wrapped__() == 3
 
 
 def test_a_child_is_not_replaced_under_the_parent_that_a_worker_still_executes() -> None:

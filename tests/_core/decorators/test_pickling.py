@@ -58,12 +58,13 @@ def report(day: str) -> str:
 
 
 @pytest.mark.parametrize("twin_of", FORMS)
-def test_a_bound_method_copies_and_pickles(twin_of: Callable[[Any], Any]) -> None:
+def test_a_bound_method_copies_and_pickles(twin_of: Callable[[Any], Any], tmp_path: Path) -> None:
     assert twin_of(Shop("a").sell)("tea") == "a sold tea"
     assert twin_of(Shop.open)() == "Shop"
     assert twin_of(Shop.close)() == "closed"
-    assert twin_of(Shop.count)() == "Shop"
-    assert twin_of(Shop.clean)() == "clean"
+    with EffectLog(tmp_path / "runs.db"):
+        assert twin_of(Shop.count)() == "Shop"
+        assert twin_of(Shop.clean)() == "clean"
     assert twin_of(Shop.sell)(Shop("b"), "tea") == "b sold tea"
 
 

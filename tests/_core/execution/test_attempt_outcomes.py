@@ -54,6 +54,7 @@ class Task:
     undoes: bool = False
     by_caller: bool = False
     key: None = None
+    call: None = None
 
 
 @dataclass

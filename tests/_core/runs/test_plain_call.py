@@ -9,14 +9,12 @@ import os
 import subprocess
 import sys
 import threading
-import warnings
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import pytest
-from support.allowed_warnings import take_unraised
 
 from effectlog import (
     ConfigurationError,
@@ -419,46 +417,3 @@ async def test_built_in_and_nested_errors_pass_through_nested_calls(log: EffectL
     with pytest.raises(type(error)) as caught:
         await outer()
     assert (str(caught.value), caught.value.args) == (str(error), error.args)
-
-
-# --- Tasks without a key ------------------------------------------------------------------------------------
-
-
-@durable_task
-def unkeyed(order: str) -> str:
-    return charge(order)
-
-
-@durable_task
-async def unkeyed_async(order: str) -> list[str]:
-    return await asyncio.gather(charge_async(order))
-
-
-def test_an_unrecorded_effect_beside_an_open_log_warns_once(tmp_path: Path) -> None:
-    unkeyed("no log")
-    with EffectLog(tmp_path / "runs.db"):
-        charge("no task")
-        unkeyed.__wrapped__("on purpose")
-        with pytest.warns(
-            EffectLogWarning, match="unkeyed was called as a plain function.*not recorded"
-        ) as one:
-            unkeyed("A"), unkeyed("A")
-        assert [warning.filename for warning in one] == [__file__]
-        with pytest.warns(EffectLogWarning, match="unkeyed_async"):
-            assert asyncio.run(unkeyed_async("A")) == ["ch_A"]
-        unkeyed_async("never begun").close()
-    assert len(SENT) == 6
-
-
-def test_a_call_through_with_options_warns_that_its_key_is_ignored() -> None:
-    with pytest.warns(EffectLogWarning, match="run key is ignored"):
-        unkeyed.with_options(idempotency_key="k")("A")
-
-
-def test_neither_warning_raises_into_the_function(
-    opened: EffectLog, caplog: pytest.LogCaptureFixture
-) -> None:
-    with warnings.catch_warnings(action="error"):
-        assert unkeyed("A") == unkeyed.with_options(idempotency_key="k")("A") == "ch_A"
-    assert len(caplog.messages) == 2
-    assert take_unraised() == ["plain-function"] * 2

@@ -10,12 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.hidden_keys import is_hidden
 from support.on_each_store import asked
 from support.polling import eventually
 from support.providers import answer
 
-from effectlog import EffectLog, EffectLogWarning, Retry, Run, RunFailed, RunState, durable_task, effect
+from effectlog import EffectLog, Retry, Run, RunFailed, RunState, durable_task, effect
 from effectlog._core.decorators.registry import _tasks
 from effectlog._tools.doctor.examination import examine
 from effectlog._tools.operator.run_notes import notes_about
@@ -83,6 +82,10 @@ async def _renamed(c: int) -> str:
     return f"c={c}"
 
 
+async def _with_unstored_default(a: int, b: int | None = None) -> str:
+    return f"a={a} b={b}"
+
+
 async def _removed() -> str:
     return "nothing"
 
@@ -94,14 +97,14 @@ async def test_a_new_parameter_with_a_default_is_filled_in(log: EffectLog, deplo
         assert await run.result(10) == "a=1 b=5"
 
 
-async def test_a_default_is_that_of_the_code_that_executes(log: EffectLog, deploy: Any) -> None:
+async def test_a_number_as_a_default_is_that_of_the_code_that_enqueues(log: EffectLog, deploy: Any) -> None:
     async def later(a: int, b: int = 6) -> str:
         return f"a={a} b={b}"
 
     run = await log.enqueue(deploy(_with_default), 1)
     deploy(later)
     async with log.worker():
-        assert await run.result(10) == "a=1 b=6"
+        assert await run.result(10) == "a=1 b=5"
 
 
 @pytest.fixture
@@ -132,7 +135,7 @@ async def test_an_old_worker_leaves_a_run_of_the_next_release_to_a_new_one(
 ) -> None:
     old, changed, args, result = {
         "parameter": (_one, _with_default, (1, 7), "a=1 b=7"),
-        "default": (_without_default, _with_default, (1,), "a=1 b=5"),
+        "default": (_without_default, _with_unstored_default, (1,), "a=1 b=None"),
         "member": (_at_speed, _at_speed, (1, Speed.EXPRESS), "EXPRESS"),
     }[new]
     service, once = timed_log.run_service, Retry(max_attempts=1)
@@ -248,7 +251,7 @@ async def test_effects_that_the_new_body_no_longer_calls_keep_their_records(
     assert [record.key for record in (await run.record()).effects] == ["e:one", "e:two"]
 
 
-async def test_a_changed_key_of_a_shared_name_is_reported_as_a_duplicate(log: EffectLog, deploy: Any) -> None:
+async def test_a_declared_key_of_a_shared_name_is_another_step(log: EffectLog, deploy: Any) -> None:
     async def before() -> None:
         send_before("x")
         raise RuntimeError("stop here")
@@ -256,12 +259,9 @@ async def test_a_changed_key_of_a_shared_name_is_reported_as_a_duplicate(log: Ef
     async def after() -> None:
         send_after("x")
 
-    with pytest.warns(EffectLogWarning) as seen:
-        await _redeployed(log, deploy, before, after, "effect 'changed:x'")
-    at_call = str(seen[0].message)
-    assert "another effect has its name" in at_call
-    assert "the call is a duplicate" in at_call
-    assert is_hidden("changed:x", at_call)
+    run = await _redeployed(log, deploy, before, after, "effect 'changed:x'")
+    (question,) = (await run.record()).questions
+    assert "it has skipped what an earlier attempt did" in question.text
 
 
 class DeploysWhileClaiming:

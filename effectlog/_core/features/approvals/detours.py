@@ -73,6 +73,18 @@ def about_resend(what: str, applied: Applied, *, in_handler: bool) -> Detour:
     )
 
 
+def about_changed_key(what: str, applied: Applied) -> Detour:
+    """The first of ``applied`` is the record that has the call's arguments under another key."""
+    return _detour(
+        f"An effect's key has changed: this run has recorded the same arguments as {applied[0][0]}.",
+        applied,
+        f"Would be sent: {what}.",
+        "Approve: it is sent too, and the task goes on. That is right only if it is another operation.",
+        "Reject: it is never sent, and the task goes on with that record. That is right if only the key is new.",
+        f"{TO_AVOID}Keep an effect's key while runs that have recorded it are unfinished.",
+    )
+
+
 def about_return(unsent: Sequence[str], applied: Applied) -> Detour:
     text = _text(
         "This attempt takes another way: it returns before it has reached what an earlier attempt began.",
