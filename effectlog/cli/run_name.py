@@ -12,6 +12,7 @@ import click
 
 from effectlog._base.printable import one_line, shown
 from effectlog._core.runs.find import run_filter, unknown_task
+from effectlog._core.runs.purged import kept_keys
 from effectlog._core.runs.service import RunService
 from effectlog._tools.operator.run_search import check_key, run_id_of
 from effectlog.cli.output import Failure, echo
@@ -63,24 +64,31 @@ class RunName:
     key: str | None
     task: str | None
 
-    async def id(self, service: RunService) -> str:
-        """Return the run's id. A key is looked up once, so that a command never moves to another run."""
+    async def id(self, service: RunService, *, purged: bool = False) -> str:
+        """Return the run's id. A key is looked up once, so that a command never moves to another run.
+
+        With ``purged``, a kept key names its run too.
+        """
         if self.key is not None and not self.typed:
-            self.typed = await self._by_key(service)
+            self.typed = await self._by_key(service, purged=purged)
         return await run_id_of(service, self.typed)
 
-    async def _by_key(self, service: RunService) -> str:
+    async def _by_key(self, service: RunService, *, purged: bool) -> str:
         query = run_filter("runs", {"idempotency_key": self.key, "task": self.task}, limit=_LISTED + 1)
-        found = [run.row for run in await service.find(query)]
+        found = {run.row.id: (run.row.task, str(run.row.state)) for run in await service.find(query)}
+        for key in (await kept_keys(service, "key", [self.key] if purged and self.key else [])).values():
+            found |= {
+                one: (task, "purged") for one, (task, _) in key.ended.items() if self.task in (None, task)
+            }
         if len(found) == 1:
-            return found[0].id
+            return next(iter(found))
         if not found:
             await check_key(service, self.key)
             raise Failure((self.task and await unknown_task(service, self.task)) or self.missing())
-        for run in found[:_LISTED]:
-            echo(f"{run.id}  {run.state:<9}  {one_line(run.task)}", err=True)
+        for run_id, (task, state) in list(found.items())[:_LISTED]:
+            echo(f"{run_id}  {state:<9}  {one_line(task)}", err=True)
         many = f"more than {_LISTED}" if len(found) > _LISTED else len(found)
-        how = "add --task TASK, or give" if len({run.task for run in found}) > 1 else "give"
+        how = "add --task TASK, or give" if len({task for task, _ in found.values()}) > 1 else "give"
         raise Failure(f"{many} runs have the key {shown(self.key)}, so nothing was done; {how} the run's id")
 
     def missing(self) -> str:

@@ -520,12 +520,16 @@ async def _(bench: Bench) -> None:
         await bench.batch(*(c.CancelRun(run.id) for run in own))
         await bench.do(replace(_purge(own[0].id), keep_keys=keep_keys, erase=key == "erased"))
     await bench.do(_purge(runs["purged"][1].id))
+    await bench.do(c.CreateRuns((applied := bench.new_run(),), scope, "applied"))
+    await bench.end(await bench.take(applied.id), RunState.SUCCEEDED)
+    await bench.do(replace(_purge(applied.id), keep_applied=keep_keys))
 
     async def repeat(key: str) -> c.Created:
         outcomes = await bench.batch(_purge(), c.CreateRuns((bench.new_run(),), scope, key))
         return accepted(outcomes[1], c.Created)
 
     expect((await repeat(tick)).created, "the key of a tick was kept")
+    expect(not (await repeat("applied")).created, "a purge with keep_applied freed the key of a success")
     for key, compared in ("purged", prints), ("erased", "null"):
         ended = {run.id: (run.task, RunState.CANCELLED) for run in runs[key]}
         equal(await repeat(key), c.Created(tuple(ended), False, compared), f"a repeat of the {key} key")
@@ -534,7 +538,8 @@ async def _(bench: Bench) -> None:
     await bench.pass_deadline()
     while accepted(await bench.do(replace(_purge(), limit=500)), c.Purged).expired:
         pass  # A live store may have older keys to delete first.
-    expect((await repeat("purged")).created and (await repeat("erased")).created, "a key outlived its time")
+    for key in "purged", "erased", "applied":
+        expect((await repeat(key)).created, "a key outlived its time")
 
 
 @PURGE.guarantee("a store that keeps keys erases no parent before its child, unless it marks that as shared")
