@@ -47,6 +47,7 @@ from effectlog import (
     EffectLogWarning,
     JsonCodec,
     Retry,
+    RunNotFound,
     durable_task,
     effect,
 )
@@ -799,6 +800,22 @@ class TestInEachStore:
             assert (work(), len(server.recipients)) == (["succeeded"], 61)
             (run,) = log.list_runs(correlation_id="Ann@private.example", values=False)
         assert "private" not in repr(run)
+
+    @pytest.mark.parametrize("how", ["its own retention", "a purge", "an erase"])
+    def test_a_deleted_mail_leaves_no_key_with_a_part_of_its_address(self, log, monkeypatch, how):
+        mail()
+        work()
+        (run,) = log.list_runs()
+        if how == "a purge":
+            log.purge(0)
+        elif how == "an erase":
+            log.erase([run.id])
+        else:
+            monkeypatch.setitem(hooks.retention, "effectlog.outbox", 0)
+            with log.worker():
+                until(lambda: not log.list_runs())
+        with pytest.raises(RunNotFound, match="may have been purged"):
+            log.find_run("effectlog.outbox", run.idempotency_key)
 
     def test_an_idle_worker_purges_only_old_mail_that_needs_no_operator(self, log, monkeypatch):
         assert hooks.retention == {"effectlog.outbox": 7 * 86400}

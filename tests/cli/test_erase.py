@@ -4,7 +4,24 @@ from __future__ import annotations
 
 import pytest
 
-from effectlog import ConfigurationError, Retry, RunFailed, durable_task
+from effectlog import ConfigurationError, Retry, RunFailed, RunPurged, durable_task, effect
+
+paid: list[str] = []
+
+
+@effect(key="pay", in_doubt="hold")
+def pay(order: str) -> None:
+    paid.append(order)
+
+
+@durable_task(name="erase.sell", key="{order}")
+def sell(order: str) -> str:
+    pay(order)
+    return "sold"
+
+
+@durable_task(name="erase.ship", key="{order}")
+def ship(order: str) -> None: ...
 
 
 @durable_task
@@ -39,17 +56,50 @@ def test_erase_lists_first_and_names_what_it_skips(terminal):
         assert terminal.inside("erase", *words, "--yes").code == 2
 
 
-def test_purge_keeps_keys_or_says_that_it_frees_them(terminal):
+def test_purge_keeps_any_key_for_the_given_time(terminal):
     run_id = cancelled(terminal, "a b")
     assert "shorter" in terminal.inside("purge", "--older-than", "2d", "--keep-keys", "1d").err
     done = terminal.inside("purge", "--older-than", "0s", "--keep-keys", "400d")
     assert (done.out, "warning" in done.err) == ("1 run purged\n", False)
-    cancelled(terminal, "c")
-    done = terminal.inside("purge", "--older-than", "0s", "--json")
-    assert (done.json, done.err.count("without --keep-keys")) == ({"purged": 1}, 1)
     repeat = terminal.inside("enqueue", "shop_app:fails", "[1]", "--key", "a b", "--json").json
     assert (repeat["id"], repeat["state"], repeat["purged"]) == (run_id, "cancelled", True)
     assert "only looks like" in terminal.inside("enqueue", "shop_app:fails", "[1]", "--key", "a\xa0b").err
+
+
+def purged_order(terminal):
+    paid.clear()
+    with terminal.log() as log:
+        log.sync.run(sell.with_options(correlation_id="ann"), "A-1")
+        run_id = log.sync.find_run(sell, "A-1").id
+    done = terminal.inside("purge", "--older-than", "0s", "--json")
+    assert (done.json, done.err) == ({"purged": 1}, "")
+    return run_id
+
+
+@pytest.mark.parametrize("choice", ["{}", "--key A-1", "--key A-1 --task erase.sell", "--correlation ann"])
+def test_erase_finds_a_purged_run_and_frees_its_key_only_with_keep_keys(terminal, choice):
+    words = choice.format(run_id := purged_order(terminal)).split()
+    listed = terminal.inside("erase", *words, "--keep-keys", "0s")
+    assert listed.out.startswith(f"{run_id} would be erased: erase.sell, succeeded, purged earlier\n")
+    assert (listed.code, listed.err) == (1, "effectlog: nothing was erased; add --yes\n")
+    done = terminal.inside("erase", *words, "--yes", "--json")
+    assert (done.code, done.json["erased"]) == (0, [run_id])
+    with terminal.log(), pytest.raises(RunPurged):
+        sell("A-1")
+    assert paid == ["A-1"]
+    assert terminal.inside("erase", "--key", "A-1", "--keep-keys", "0s", "--yes").code == 0
+    with terminal.log():
+        assert (sell("A-1"), paid) == ("sold", ["A-1", "A-1"])
+
+
+def test_erase_asks_for_the_task_if_a_stored_and_a_purged_run_have_the_key(terminal):
+    run_id = purged_order(terminal)
+    with terminal.log():
+        ship("A-1")
+    refused = terminal.inside("erase", "--key", "A-1", "--yes")
+    assert (refused.code, f"{run_id}  purged" in refused.err, "add --task" in refused.err) == (1, True, True)
+    done = terminal.inside("erase", "--key", "A-1", "--task", "erase.sell", "--yes", "--json")
+    assert done.json["erased"] == [run_id]
 
 
 def test_a_correlation_id_with_stray_whitespace_is_refused_unless_a_run_has_it(terminal):

@@ -70,7 +70,7 @@ def test_six_m_purges_only_once_it_is_confirmed(ended, age):
     done = ended.inside("purge", "--older-than", "6m")
     assert done.code == 1
     assert "6 minutes, not months" in done.err
-    assert "1 run with 1 key" in done.err
+    assert "1 run with 1 key and 0 completed effects, but keep the keys" in done.err
     assert ended.inside("purge", "--older-than", *age.split()).out == "1 run purged\n"
 
 
@@ -87,7 +87,8 @@ def test_a_worker_with_six_m_works_and_purges_nothing(ended, retention, purges):
     finally:
         process.terminate()
         process.communicate()
-    assert ("purges runs 6 minutes after" if purges else "purges nothing: --retention 6m") in first
+    purging = "purges runs 6 minutes after their end, and their keys 400 days later"
+    assert (purging if purges else "purges nothing: --retention 6m") in first
     assert ("cancelled" not in states(ended)) is purges
 
 

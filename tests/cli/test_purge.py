@@ -8,8 +8,7 @@ import click
 import pytest
 import shop_app
 
-from effectlog import RunFailed, RunHeld, StoreError
-from effectlog._core.runs.service import RunService
+from effectlog import RunFailed, RunHeld
 from effectlog.cli.options import duration
 
 
@@ -53,15 +52,3 @@ def test_ages_are_read_as_written(text, expected):
 def test_an_age_that_is_none_purges_nothing(text):
     with pytest.raises(click.BadParameter):
         duration(text, "--older-than")
-
-
-@pytest.mark.parametrize("form", [(), ("--json",)])
-def test_the_warning_about_keys_comes_before_anything_is_deleted(terminal, monkeypatch, form):
-    async def fail(*_, **__):
-        raise StoreError("the disk is full", transient=False)
-
-    terminal.inside("migrate")
-    monkeypatch.setattr(RunService, "purge", fail)
-    lines = terminal.inside("purge", "--older-than", "0s", *form).err.splitlines()
-    assert lines[0].startswith("effectlog: warning: without --keep-keys")
-    assert lines[-1] == "effectlog: the disk is full"

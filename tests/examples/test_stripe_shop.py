@@ -191,16 +191,14 @@ def test_an_odd_id_or_address_stays_text_and_stops_no_order(shop: Shop) -> None:
     assert shop.http.get(back, follow_redirects=True).json()["state"] == shop.state("/orders/A-2") == "paid"
 
 
-@pytest.mark.parametrize(
-    ("keep", "shipped"), [(["--keep-keys", "400d"], 1), ([], 2)], ids=["kept", "deleted"]
-)
+@pytest.mark.parametrize(("keep", "shipped"), [([], 1), (["--keep-keys", "0s"], 2)], ids=["kept", "deleted"])
 def test_a_reloaded_return_page_ships_again_only_if_the_purge_deleted_the_key(
     shop: Shop, keep: list[str], shipped: int
 ) -> None:
     shop.http.get(back := shop.press(shop.open_tab()))
     shop.pass_time()
     assert command(shop, "purge", "--older-than", "0s", *keep) == 0
-    assert shop.state() == ("archived" if keep else "open")
+    assert shop.state() == ("open" if keep else "archived")
     assert shop.http.get(back).status_code == 303
     assert done(shop) == (["pi_1"], [], ["A-1"] * shipped, [RECEIPT] * shipped)
 

@@ -131,6 +131,17 @@ async def test_erasing_dismisses_a_dead_letter_and_keeps_its_key(log, desk):
     assert (await client.post(link)).status_code == 404
 
 
+async def test_erasing_covers_a_purged_child_if_the_visitor_may_erase_it(log, desk):
+    client, (link, child) = desk(extra_actions=BOTH), await dead_letter(log)
+    await log.purge(0, "cancelled", keep_keys=3600)
+    denied = desk(lambda _, *asked: None if asked == ("erase", "page.greet") else "ann", extra_actions=BOTH)
+    assert (await denied.get(link)).status_code == 403
+    form = (await client.get(link)).text
+    assert ("purged earlier" in form, f"/runs/{child.id}" in form) == (True, False)
+    assert "Erased 2 runs" in (await submit(client, link)).text
+    assert not (await log.enqueue(greet.with_options(idempotency_key="A-1"), "another name")).created
+
+
 async def test_the_form_says_what_it_skips_and_erases_no_more_than_it_showed(log, desk):
     client, (link, child) = desk(extra_actions=BOTH), await dead_letter(log)
     form = await form_at(client, link)

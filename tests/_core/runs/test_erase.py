@@ -154,9 +154,7 @@ def test_blocking_calls_warn_at_the_users_line():
         run.cancel()
         with pytest.warns(EffectLogWarning, match="whole id") as missing:
             log.sync.erase([run.id[-8:]])
-        with pytest.warns(EffectLogWarning, match="has freed") as freed:
-            log.sync.purge(0)
-    assert missing[0].filename == freed[0].filename == __file__
+    assert missing[0].filename == __file__
 
 
 async def test_a_child_stays_with_its_skipped_parent_in_any_order_of_ids(log):

@@ -7,7 +7,6 @@ import sqlite3
 from contextlib import closing
 
 import pytest
-from support.allowed_warnings import allows
 from support.polling import eventually
 from support.worker_processes import Field, completed
 from worker_app import quick, slow, two
@@ -108,13 +107,12 @@ async def test_a_renamed_task_finds_the_keys_of_its_old_name(log: EffectLog) -> 
         await log.enqueue(after.with_options(idempotency_key="k"), "b")
 
 
-@allows("purge")
 async def test_a_purged_key_names_a_new_run_that_replays_nothing_old(field: Field, log: EffectLog) -> None:
     task = quick.with_options(idempotency_key="k")
     async with log.worker():
         first = await log.enqueue(task, "a")
         await first.result(10)
-        assert await log.purge(0) == 1
+        assert await log.purge(0, keep_keys=0) == 1
         second = await log.enqueue(task, "b")
         assert (second.created, second.id == first.id) == (True, False)
         assert await second.result(10) == "b"

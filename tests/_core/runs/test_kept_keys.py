@@ -5,12 +5,10 @@ from __future__ import annotations
 import asyncio
 import pickle
 import sqlite3
-import warnings
 from contextlib import closing, suppress
 from functools import partial
 
 import pytest
-from support.allowed_warnings import take_unraised
 from support.dict_store import Database, DictStore
 from support.on_each_store import log, reached, store
 from support.polling import eventually
@@ -19,11 +17,9 @@ from support.postgres_commands import psql
 from effectlog import (
     ConfigurationError,
     EffectLog,
-    EffectLogWarning,
     IdempotencyConflict,
     Retry,
     RunFailed,
-    RunNotFound,
     RunPurged,
     RunState,
     current_log,
@@ -263,7 +259,7 @@ async def test_a_purge_sees_the_row_that_a_concurrent_one_has_replaced(postgres_
         async with other.transaction():
             row = await other.fetchrow("DELETE FROM effectlog.idempotency_keys RETURNING *")
             await other.execute(
-                "INSERT INTO effectlog.idempotency_keys VALUES ($1, $2, $3, $4, $5, $6)", *row
+                "INSERT INTO effectlog.idempotency_keys VALUES ($1, $2, $3, $4, $5, $6, $7, $8)", *row
             )
             purging = asyncio.create_task(log.purge(0, keep_keys=DAY))
             blocks = (
@@ -282,23 +278,6 @@ async def test_a_worker_keeps_the_keys(log):
     assert not (await log.enqueue(refund, "a")).created
 
 
-@pytest.mark.parametrize("action", ["always", "error"])
-async def test_a_purge_that_frees_keys_says_so_once_and_never_raises(action, caplog):
-    async with EffectLog(":memory:") as log:
-        with warnings.catch_warnings(record=True) as seen:
-            warnings.simplefilter(action, EffectLogWarning)
-            for _ in range(2):
-                await log.purge(0)
-                await refund("a")
-                assert await log.purge(0) == 1
-        with pytest.raises(RunNotFound, match="may have been purged"):
-            await log.find_run(refund, "a")
-    said = [str(one.message) for one in seen if one.filename == __file__] + caplog.messages
-    assert sum("freed 1 run key" in text for text in said) == 1
-    assert sent == ["a", "a"]
-    assert take_unraised() == ["purge"] * (action == "error")
-
-
 async def test_an_option_that_would_keep_nothing_is_refused():
     async with EffectLog(DictStore([Database()])) as log:
         for call, text in (
@@ -306,8 +285,8 @@ async def test_an_option_that_would_keep_nothing_is_refused():
             (partial(log.sync.worker, retention=2, keep_keys=1), "shorter than the retention"),
             (partial(log.worker, keep_keys=1), "needs a retention"),
             (partial(log.purge, 0, keep_keys=True), "give seconds"),
-            (partial(log.purge, 1, keep_keys=1), "keep_keys is refused"),
-            (partial(log.worker, retention=1, keep_keys=1), "keep_keys is refused"),
+            (partial(log.purge, 1, keep_keys=2), "keep_keys is refused"),
+            (partial(log.worker, retention=1, keep_keys=2), "keep_keys is refused"),
             (partial(log.erase, ["a"]), "erase is refused"),
             (log.erase, "either"),
             (partial(log.erase, "a"), "either"),

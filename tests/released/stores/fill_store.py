@@ -125,10 +125,12 @@ def begin_without_a_secret(log: SyncLog) -> None:
         log.purge(0, keep_keys=0)
         runs.enqueue(log, app.buy, "kept")
         runs.reach("succeeded", "kept")
+        runs.enqueue(log, app.fails_after_its_child, "outlived")
+        runs.reach("failed", "outlived")
         runs.reach("running", "released")
         first.terminate()
         first.wait()
-    log.purge(0, keep_keys=app.LONG)
+    log.purge(0, "succeeded", keep_keys=app.LONG)
     placed = json.dumps([{"id": "renamed", "lines": [], "placed": "2026-01-01T00:00:00Z"}])
     renamed = command("enqueue", "compat_app:invoice", placed, "--key", "renamed", COMPAT_BEFORE_RENAMING="1")
     assert renamed.wait() == 0

@@ -19,6 +19,7 @@ NAMES = [one.name for one in GUARANTEES if one.name.startswith("a store that kee
         ({}, []),
         ({"keep_keys": None}, ["a repeat of the purged key"]),
         ({"keep_keys": math.inf}, ["outlived its time"]),
+        ({"keep_applied": 0.0}, ["freed the key of a success"]),
         ({"erase": False}, ["a repeat of the erased key", "is gone"]),
         ({"shared": ()}, ["the erased run"]),
     ],
