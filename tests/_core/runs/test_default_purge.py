@@ -1,4 +1,4 @@
-"""Danger: a purge without ``keep_keys=`` lets a late repeat pay again, or blocks an order that is still open."""
+"""Danger: a default purge lets a late repeat pay again, or blocks an order that is still open."""
 
 from __future__ import annotations
 

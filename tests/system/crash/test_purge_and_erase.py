@@ -22,15 +22,15 @@ __all__ = ["log", "store"]
 async def test_a_killed_purge_or_erase_frees_no_key_and_its_repeat_finishes(log, store, tmp_path):
     terminal, ledger = Terminal(tmp_path, store), tmp_path / "ledger"
     shutil.copy(purged_shop.__file__, tmp_path)
-    task = purged_shop.order.with_options(correlation_id="ann")
-    keeping = "--keep-keys", "400d"
     erase = "erase", "--correlation", "ann", "--yes"
     rounds = (
-        (("worker", "json", "--retention", "1s", *keeping), ("purge", "--older-than", "0s", *keeping)),
+        (("worker", "json", "--retention", "1s"), ("purge", "--older-than", "0s")),
         (erase, erase),
     )
 
     async def order(names):
+        # With the same label, the erase would begin with the keys of the purge's round.
+        task = purged_shop.order.with_options(correlation_id="ann" if names[0].startswith("1") else "bob")
         await join(await log.enqueue_many(task, [(str(ledger), name) for name in names]))
 
     with ExitStack() as running:
