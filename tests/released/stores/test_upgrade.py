@@ -40,7 +40,8 @@ WITH_CONTEXT = [one for one in SAMPLES if one.parent.name not in ("647e976", "6e
 """The stores that have the columns for carried values and error fields."""
 WITH_PAUSES = [one for one in WITH_CONTEXT if one.parent.name != "bfe8697"]
 """The stores that have paused destinations and kept keys."""
-OF_TODAYS_SCHEMA = [one for one in WITH_PAUSES if one.parent.name != "9d67f67"]
+WITH_ORIGINS = [one for one in SAMPLES if one.parent.name == "d09dba9"]
+"""The stores whose kept keys know their correlation ids and parents. They have today's schema."""
 YEARS = 1e9
 """Seconds after which every sleep and deadline is over."""
 FAR_OFF = {"delayed", "later"}
@@ -58,6 +59,7 @@ ENDS = {
     "failed": "'mended failed'",
     "retried": "'mended retried'",
     "closed": "'mended closed'",
+    "outlived": "'mended outlived'",
     "unsealed": "['ch_unsealed', 8, Line(name='Lampe', cents=3, colour=<Colour.RED: 'rot'>)]",
     "answered-last": "['ch_answered-last', 13, Line(name='Lampe', cents=3, colour=<Colour.RED: 'rot'>)]",
     "too-late": "['too late', None]",
@@ -206,6 +208,19 @@ def test_a_pause_and_the_kept_keys_still_hold(store: str, app: Any) -> None:
     assert not app.LEDGER.exists()
 
 
+@allows("purge")
+@pytest.mark.parametrize("sample", WITH_ORIGINS, ids=name_of)
+def test_a_kept_key_is_found_by_its_correlation_id_and_by_its_parent(store: str, app: Any) -> None:
+    with EffectLog(store, fingerprint_secret=app.SECRET) as opened:
+        log = opened.sync
+        assert len(log.erase(correlation_id="№ kept").erased) == 1
+        parent = log.find_run(app.fails_after_its_child, "outlived")
+        log.purge(0, "failed")
+        assert len(log.erase([parent.id]).erased) == 2
+        for key in ("kept", "outlived/child"):
+            assert not log.enqueue(app.buy.with_options(idempotency_key=key), "any other order").created
+
+
 @pytest.mark.slow
 @pytest.mark.gate_runs(f"{FIRST} *", f"{LATEST} sqlite")
 @pytest.mark.parametrize(
@@ -218,7 +233,7 @@ def test_commands_migrate_and_read_the_store_of_an_earlier_build(
     sample: Path, store: str, tmp_path: Path
 ) -> None:
     terminal, runs = Terminal(tmp_path, store), expected(sample)["runs"]
-    first = "was up to date" if sample in OF_TODAYS_SCHEMA else "is brought up to date by 00"
+    first = "was up to date" if sample in WITH_ORIGINS else "is brought up to date by 00"
     assert f"the schema {first}" in terminal.inside("migrate").out
     listed = terminal.inside("runs", "--limit", "1000", "--json").json
     assert {run["id"] for run in listed} == runs.keys()
