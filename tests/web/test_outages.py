@@ -222,7 +222,6 @@ async def test_arguments_past_a_limit_are_the_clients_fault_and_others_are_not(l
             await post(*case)
 
 
-@allows("purge")
 async def test_a_repeat_does_not_create_a_purged_child_again(log: EffectLog) -> None:
     await post(how="child")
     (child,) = await log.list_runs(state="pending")

@@ -7,7 +7,6 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from support.allowed_warnings import allows
 from support.on_each_store import log, store
 from support.providers import task
 
@@ -64,7 +63,6 @@ async def test_a_run_that_has_stopped_gives_its_error(log: EffectLog, function: 
         await run.result(timeout=0)
 
 
-@allows("purge")
 @pytest.mark.parametrize(("keep_keys", "error"), [(None, RunNotFound), (60, RunPurged)])
 async def test_a_cancelled_and_then_purged_run_says_so(log: EffectLog, keep_keys: Any, error: Any) -> None:
     run = await log.enqueue(task(lambda: 7, key="order"))

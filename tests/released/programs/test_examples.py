@@ -18,7 +18,7 @@ from support.reader import surprises
 from support.released_builds import LATEST, laid_out, manual_of
 from support.snippets import run_snippet, snippets
 
-from effectlog import EffectLog, durable_task, effect
+from effectlog import EffectLog, EffectLogWarning, durable_task, effect
 from effectlog.store.protocol import Store
 from effectlog.testing import MovableClock
 from effectlog.testing.conformance import check_store
@@ -131,7 +131,8 @@ async def test_the_example_of_a_store_gives_every_guarantee_and_serves_a_worker(
     async with EffectLog(example["DictStore"]([])) as log, log.worker():
         run = await log.enqueue(ship, "lamp")
         assert await run.result(10) == "lamp packed"
-        assert await log.purge(0) == 1
+        with pytest.warns(EffectLogWarning, match="lacks the capability KeepsKeys"):
+            assert await log.purge(0) == 1
 
 
 def test_a_clone_without_the_release_says_what_to_fetch() -> None:

@@ -17,7 +17,6 @@ from urllib.parse import urlsplit
 import psycopg
 import pytest
 import shop
-from support.allowed_warnings import allows
 from support.postgres_commands import psql
 
 from effectlog import EffectLog, current_transaction, durable_task, effect
@@ -230,7 +229,6 @@ async def test_no_command_calls_any_of_it(attacked: str) -> None:
 
 
 @pytest.mark.parametrize("pooler", ["none", "transaction"])
-@allows("purge")
 async def test_no_log_calls_any_of_it_and_effects_and_callers_keep_their_path(
     attacked: str, pooler: str
 ) -> None:

@@ -8,7 +8,6 @@ import time
 from collections.abc import AsyncIterator
 
 import pytest
-from support.allowed_warnings import allows
 
 from effectlog import EffectLog, durable_task, effect
 from effectlog import clock as clock_module
@@ -87,7 +86,6 @@ def sell(order: str) -> str:
     return charge(order)
 
 
-@allows("purge")
 async def test_a_wall_clock_that_jumps_ahead_takes_no_recent_key_away(clock: MovableClock) -> None:
     month = 30 * 86_400.0
     async with EffectLog(SqliteStore(":memory:", clock=clock)) as log:

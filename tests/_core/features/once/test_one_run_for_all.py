@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.allowed_warnings import allows
 from support.on_each_store import asked, reached
 
 from effectlog import (
@@ -27,8 +26,6 @@ from effectlog import (
     signal,
 )
 from effectlog._core.runs.run import is_caused_by
-
-pytestmark = allows("purge")
 
 ONE_TRY = Retry(max_attempts=1)
 sent: list[str] = []

@@ -571,7 +571,6 @@ async def test_a_final_failure_stops_the_undo_and_a_retry_continues_with_the_res
     }
 
 
-@allows("purge")
 async def test_an_undo_in_doubt_follows_its_own_policy(log: EffectLog) -> None:
     trouble.update({"car": RefusedError(), "undo hotel": ConnectionResetError()})
     run = await failed(log, trip)
