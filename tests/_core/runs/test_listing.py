@@ -177,7 +177,7 @@ async def test_what_is_new_in_a_list_is_found_by_summaries(
     assert reads == []
     assert set(copy.deepcopy(now)) == set(map(copy.copy, before))
     await log.retry_runs(state="failed")
-    await log.purge(0)
+    await log.purge(0, keep_keys=0)
     (retried,) = set(await log.list_runs(state="pending")) - set(before)
     assert retried.id == before[-1].id
     assert [run for run in before if run in now] == before
@@ -197,7 +197,7 @@ async def test_what_is_read_later_is_as_it_is_then(log: EffectLog, small_portion
             await (await log.get_run(failed.id)).result(20)
     assert (failed.state, len(failed.attempts)) == (RunState.FAILED, 2)
     await log.cancel_runs(state="pending")
-    await log.purge(0, state="cancelled")
+    await log.purge(0, state="cancelled", keep_keys=0)
     with pytest.raises(RunNotFound, match=later.id):
         _ = later.args
 

@@ -117,6 +117,7 @@ async def test_a_run_that_leaves_the_middle_of_a_line_lets_nobody_pass(log, cloc
     assert chats.answered == ["signal", "3"]
 
 
+@allows("purge")
 async def test_a_run_that_another_still_waits_behind_is_not_erased_until_that_has_looked_again(log):
     chats = Chats()
     first, second = await chats.line(log, "signal", "2")
