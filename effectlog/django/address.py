@@ -1,5 +1,6 @@
 """The store's address, from the settings of Django's default database."""
 
+import os
 import re
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -15,6 +16,12 @@ def default_database(given: dict[str, Any]) -> Any:
         if re.search(r"(?i)journal_mode\s*=\W*(?!wal)\w", given["OPTIONS"].get("init_command", "")):
             raise ConfigurationError(  # Each new connection of Django's would fail to leave WAL mode.
                 "the database's init_command turns off WAL mode, which effectlog needs, so no store was opened; "
+                "name another file in EFFECTLOG['STORE']"
+            )
+        # A file with the URI as its name may hold runs, which must still be found.
+        if re.match(r"file:(?!//[^?]*$)", name := str(given["NAME"])) and not os.path.lexists(name):
+            raise ConfigurationError(
+                "the database's NAME is a file: URI, which effectlog can't share, so no store was opened; "
                 "name another file in EFFECTLOG['STORE']"
             )
         return given["NAME"]

@@ -91,6 +91,23 @@ def test_a_read_only_database_can_be_read_and_stays_as_it_is(database: Path, nam
     assert ([*database.parent.iterdir()], database.read_bytes()) == ([database], before)
 
 
+@pytest.mark.parametrize(
+    ("name", "store", "cause"),
+    [("db.sqlite3", "None", "missing or hidden value"), ("file:db.sqlite3?cache=private", None, "file: URI")],
+)
+def test_a_setting_that_names_no_file_sends_no_mail_until_it_is_corrected(
+    database: Path, name: str, store: str | None, cause: str
+) -> None:
+    code = (
+        f"import pytest, effectlog\nwith pytest.raises(effectlog.ConfigurationError, match={cause!r}):\n"
+        "    effectlog.durable_task(key='hello')(send)()\n"
+        "settings.EFFECTLOG['STORE'] = 'runs.db'\n"
+        "for _ in range(2): effectlog.durable_task(key='hello')(send)()"
+    )
+    assert run(database, code, name=name, STORE=store).count("Subject: Hello") == 1
+    assert {file.name.partition("-")[0] for file in database.parent.iterdir()} == {"db.sqlite3", "runs.db"}
+
+
 @pytest.mark.parametrize("wrong", [{"STOR": "runs.db"}, {"OPTIONS": {"leese": 5}}], ids=["key", "option"])
 def test_a_wrong_setting_fails_only_the_use_of_effectlog(database: Path, wrong: dict[str, object]) -> None:
     use = "import pytest, effectlog.django\nwith pytest.raises(Exception, match='STOR|leese'): "

@@ -89,7 +89,7 @@ def test_no_effect_starts_any_more(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         ("sqlite://", "names no file"),
         ("sqlite:///", "names no file"),
         ("sqlite:///orders.db?timeout=5", "write %3F"),
-        ("~/orders.db", "'~' is not expanded automatically"),
+        ("~/orders.db", "a ~ that no shell expanded"),
         ("orders\0.db", "NUL"),
         ("a" * 300, "can't hold a store" if WINDOWS else "too long"),
     ],
