@@ -16,6 +16,10 @@ async def lacks_migrations(address: str, name: str) -> bool:
     if (path := sqlite_path(address)) is not None:
         import sqlite3  # noqa: PLC0415 - only for this kind of store
 
+        from effectlog.store.sqlite import database_file, file_guard  # noqa: PLC0415 - as above
+
+        # Even a read-only connection would delete the WAL of an emptied file.
+        database_file.guarded(file_guard.real_path(path)).release()
         try:
             with closing(sqlite3.connect(f"{(Path.cwd() / path).as_uri()}?mode=ro", uri=True)) as file:
                 rows = file.execute(statements("sqlite")["applied_migrations"]).fetchall()

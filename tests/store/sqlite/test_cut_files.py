@@ -190,7 +190,8 @@ def test_a_backup_replaces_a_lost_file(original: Path, left: int) -> None:
 def test_no_command_deletes_the_wal_of_an_emptied_file(original: Path) -> None:
     os.truncate(path := copy_during(original, OTHER_PAGE), 0)
     before = files_beside(path)
-    for command in (["migrate"], ["runs"], ["doctor"], ["check-store"], ["backup", f"{path}.copy"]):
+    compares, copies = ["doctor", "--module", "json"], ["backup", f"{path}.copy"]
+    for command in (["migrate"], ["runs"], ["doctor"], ["check-store"], compares, copies):
         done = Terminal(path.parent).inside(*command)
         assert (done.code, "held a store" in done.out + done.err) == (1, True), command
         assert files_beside(path) == before, command
