@@ -174,7 +174,30 @@ def test_a_message_is_looked_for_among_errors_alone(database_file: Path) -> None
     assert plan == ["SCAN effectlog_runs USING INDEX effectlog_runs_by_message"]
 
 
-async def test_a_tasks_first_call_reads_only_its_latest_runs(
+async def test_a_tasks_first_call_reads_only_some_of_its_keys(
+    database_file: Path, filled: asyncpg.Connection, postgres_schema: str
+) -> None:
+    keys = (
+        "INSERT INTO {0}idempotency_keys (scope, idempotency_key, fingerprints, run_ids) "
+        "SELECT 'task:common', idempotency_key, '{{}}', '[]' FROM {0}runs"
+    )
+    given = {"task": "common", "called": "rare", "scope": "task:common"}
+    with closing(sqlite3.connect(database_file)) as connection:  # It never commits.
+        connection.execute(keys.format("effectlog_"))
+        connection.set_progress_handler(lambda: 1, 5_000)  # It interrupts a longer statement.
+        sampled = {row[1] for row in connection.execute(statements("sqlite")["sample_keys"], given)}
+    assert sampled > {f"key-{n}" for n in (1, 10, 100, 9_999, RUNS - 9, RUNS)}
+    await filled.execute("ROLLBACK")  # A single statement gets none of a snapshot's settings.
+    await filled.execute(keys.format(f"{postgres_schema}."))
+    statement = statements_for(postgres_schema)["sample_keys"]
+    assert {row[1] for row in await filled.fetch(statement, *given.values())} == sampled
+    await filled.execute(f"ANALYZE {postgres_schema}.idempotency_keys")
+    explained = await filled.fetchval(f"EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {statement}", *given.values())
+    plan = json.loads(explained)[0]["Plan"]
+    assert plan["Shared Hit Blocks"] + plan["Shared Read Blocks"] < 10 * len(sampled) + FEW
+
+
+async def test_doctor_reads_only_a_tasks_latest_runs(
     database_file: Path, filled: asyncpg.Connection, postgres_schema: str
 ) -> None:
     with closing(sqlite3.connect(database_file)) as connection:

@@ -56,6 +56,7 @@ UNDER_DEFAULTS = {
     app.groups_failures: ("grouped-failed", "grouped-retried"),
     app.goes_astray: ("astray-waiting",),
     app.stops_tracking: ("untracked-waiting",),
+    app.bills: ("chosen-failed",),
 }
 """The last word of an order is the state in which it is left. A retried run has failed before."""
 OF_A_TENANT = ("acme-waiting", "acme-held", "acme-failed", "acme-retried")
@@ -158,6 +159,8 @@ def enqueue_all(log: SyncLog) -> None:
     values = app.all_values.with_options(idempotency_key="values")
     log.enqueue(values, app.ORDER, "x" * 100_000, app.VALUES[:-1], until=app.VALUES[20])
     log.emit("order.placed", app.ORDER, idempotency_key="event-1")
+    with suppress(ValueError):
+        app.fails("called")
     runs.enqueue(log, app.buy, "bought", 1999)
     runs.enqueue(log, app.declined, "declined")
     runs.enqueue(log, app.tries_again_in_years, "later")

@@ -60,6 +60,7 @@ ENDS = {
     "retried": "'mended retried'",
     "closed": "'mended closed'",
     "outlived": "'mended outlived'",
+    "chosen-failed": "'billed chosen-failed for day 4'",
     "unsealed": "['ch_unsealed', 8, Line(name='Lampe', cents=3, colour=<Colour.RED: 'rot'>)]",
     "answered-last": "['ch_answered-last', 13, Line(name='Lampe', cents=3, colour=<Colour.RED: 'rot'>)]",
     "too-late": "['too late', None]",

@@ -1,9 +1,7 @@
-"""Danger: a task is renamed or its ``key=`` changes, and yesterday's order is charged again in silence."""
+"""Danger: a task is renamed or its ``key=`` changes, and ``doctor --module`` lets the deploy pass."""
 
 from __future__ import annotations
 
-import asyncio
-import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
@@ -12,7 +10,7 @@ from typing import Any
 import pytest
 from support.on_each_store import store
 
-from effectlog import EffectLog, durable_task, telemetry
+from effectlog import EffectLog, durable_task
 from effectlog._core.decorators.registry import _tasks
 from effectlog._tools.doctor.new_code import compare
 from effectlog.codec import JsonCodec
@@ -20,15 +18,11 @@ from effectlog.codec import JsonCodec
 __all__ = ["store"]
 
 CHANGED, RENAMED = "the key= of task till.", 'aliases=["till.pay"]'
-BUILT: list[Cart] = []
 
 
 @dataclass
 class Cart:
     id: str
-
-    def __post_init__(self) -> None:
-        BUILT.append(self)
 
 
 @pytest.fixture(autouse=True)
@@ -92,75 +86,26 @@ RELEASES: dict[str, tuple[dict[str, Any], dict[str, Any], str]] = {
 
 
 @pytest.mark.parametrize("case", RELEASES)
-async def test_doctor_and_the_first_call_report_lost_keys(store: str, recwarn: Any, case: str) -> None:
+async def test_doctor_reports_lost_keys(store: str, case: str) -> None:
     before, after, problem = RELEASES[case]
     await sell(store, declared(**before))
     task = declared(**after)
     found = await doctor(store)
     assert [problem in one and task.spec.name in one for one in found] == [True] * bool(problem), found
     assert await doctor(store, "till.pay", task.spec.name) == []
-    for _ in range(2):
-        await sell(store, task, "B")
-        assert [(problem in str(one.message), one.filename) for one in recwarn] == [(True, __file__)] * len(
-            found
-        )
 
 
 @pytest.mark.parametrize(("after", "problem"), [RELEASES["a part more"][1:], RELEASES["renamed"][1:]])
-async def test_keys_that_a_purge_has_kept_count_too(
-    store: str, recwarn: Any, after: Any, problem: str
-) -> None:
+async def test_keys_that_a_purge_has_kept_count_too(store: str, after: Any, problem: str) -> None:
     await sell(store, declared())
     async with EffectLog(store) as log:
-        await log.purge(older_than=timedelta(0), keep_keys=timedelta(days=1))
+        await log.purge(older_than=timedelta(0))
         assert await log.list_runs() == []
-    await sell(store, declared(**after))
-    assert [problem in str(one.message) for one in recwarn] == [True]
+    declared(**after)
+    assert [problem in one for one in await doctor(store)] == [True]
 
 
-async def test_a_new_task_with_other_keys_is_no_rename(store: str, recwarn: Any) -> None:
-    await sell(store, declared())
-    await sell(store, declared("parcel:{order}", "till.ship"))
-    assert not recwarn
-
-
-async def test_a_callers_own_keys_are_no_change(store: str, recwarn: Any) -> None:
-    for _ in range(2):
-        await sell(store, declared("{order}").with_options(idempotency_key=uuid.uuid4().hex))
-    assert not recwarn
-
-
-async def test_only_doctor_builds_the_users_classes(store: str, recwarn: Any) -> None:
+async def test_a_field_of_the_users_class_is_compared(store: str) -> None:
     await sell(store, declared("cart:{order.id}:{n}"), Cart("A"))
-    task, cart = declared("cart:{order.id}"), Cart("B")
+    declared("cart:{order.id}")
     assert len(await doctor(store)) == 1
-    BUILT.clear()
-    async with EffectLog(store) as log:
-        await log.enqueue(task, cart)
-    assert (BUILT, list(recwarn)) == ([], [])
-
-
-class Reversing:
-    def encode(self, value: object) -> bytes:
-        return JsonCodec().encode(value)[::-1]
-
-    def decode(self, data: bytes, annotation: Any = None) -> Any:
-        return JsonCodec().decode(data[::-1], annotation)
-
-
-async def test_with_another_codec_the_fixed_text_is_compared(store: str, recwarn: Any) -> None:
-    for key, warned in [("order:{order}", 0), ("order:{order}", 0), ("order:{order}:{n}", 1)]:
-        await sell(store, declared(key), codec=Reversing())
-        assert len(recwarn) == warned
-
-
-async def test_concurrent_first_calls_warn_once_and_hide_the_key_on_request(store: str, recwarn: Any) -> None:
-    await sell(store, declared(), "ann@example.com")
-    task = declared("{order}")
-    telemetry.configure(effect_keys=False)
-    try:
-        async with EffectLog(store):
-            await asyncio.gather(*map(task, "BCD"))
-    finally:
-        telemetry.configure(effect_keys=True)
-    assert [(CHANGED in str(one.message), "ann@" in str(one.message)) for one in recwarn] == [(True, False)]
