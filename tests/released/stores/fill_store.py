@@ -135,6 +135,8 @@ def begin_without_a_secret(log: SyncLog) -> None:
     placed = json.dumps([{"id": "renamed", "lines": [], "placed": "2026-01-01T00:00:00Z"}])
     renamed = command("enqueue", "compat_app:invoice", placed, "--key", "renamed", COMPAT_BEFORE_RENAMING="1")
     assert renamed.wait() == 0
+    with suppress(ValueError):  # A plain call needs this log to be the only one.
+        app.fails("called")
     runs.enqueue(log, app.waits_for_an_answer, "unsealed")
     for order in LATE:
         runs.enqueue(log, app.buy_and_wire, order)
@@ -159,8 +161,6 @@ def enqueue_all(log: SyncLog) -> None:
     values = app.all_values.with_options(idempotency_key="values")
     log.enqueue(values, app.ORDER, "x" * 100_000, app.VALUES[:-1], until=app.VALUES[20])
     log.emit("order.placed", app.ORDER, idempotency_key="event-1")
-    with suppress(ValueError):
-        app.fails("called")
     runs.enqueue(log, app.buy, "bought", 1999)
     runs.enqueue(log, app.declined, "declined")
     runs.enqueue(log, app.tries_again_in_years, "later")
