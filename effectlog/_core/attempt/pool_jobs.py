@@ -1,7 +1,8 @@
 """Makes each job that a task submits to a ``ThreadPoolExecutor`` a part of the task's attempt.
 
 Libraries submit jobs too, and some of those never end. So a job *joins* its attempt only when it first asks
-for it, as an effect's call does. Only a job that has joined keeps the run from being parked or from ending.
+for it, as an effect's call does. The run waits for such a job before it is parked or ends, and only for a
+while for the others.
 """
 
 from __future__ import annotations
@@ -12,16 +13,17 @@ import time
 from collections.abc import Callable
 from contextvars import Context, copy_context
 from typing import Any, cast
+from weakref import WeakSet
 
 from effectlog._base.internals.threads import wrap_pool_jobs
 from effectlog._core.attempt.attempt import Attempt
-from effectlog._core.attempt.stop import Released
+from effectlog._core.attempt.stop import Held, Over, Parked, Released
 from effectlog._core.context import Request, carried_names, count_bound_calls, place, pool_job
 from effectlog._core.flow import as_job
-from effectlog.errors import ConfigurationError, EffectConflict, EncodingError, RunFailed
+from effectlog.errors import ConfigurationError, EffectConflict, EffectLogControl, EncodingError, RunFailed
 
 TIME_TO_JOIN = 0.25
-"""Seconds that a job gets to join, after its task has returned or an earlier job has ended."""
+"""Seconds that a job gets to join, after the body or an earlier job has ended."""
 _POLL = 0.002
 
 _lock = threading.Lock()
@@ -32,9 +34,12 @@ class Jobs:
     """The unfinished jobs of one attempt."""
 
     def __init__(self) -> None:
-        self.submitted = self.joined = 0
+        self.submitted: WeakSet[_Job] = WeakSet()
+        """Weak, because a pool drops a cancelled job without calling it."""
+        self.joined = 0
         self.moved_at = 0.0
-        """When the task returned, or a job that had joined last ended (monotonic)."""
+        """When the body ended, or a job that had joined last ended (monotonic)."""
+        self.are_awaited = True
         self.are_let_go = False
         """Whether the task has returned and waits no longer. No retry follows, so a job is on its own."""
 
@@ -52,7 +57,7 @@ class _Job:
         ]
         with _lock:
             self._jobs = attempt.body.jobs = attempt.body.jobs or Jobs()
-            self._jobs.submitted += 1
+            self._jobs.submitted.add(self)
 
     def join(self) -> Attempt | None:
         with _lock:
@@ -75,13 +80,21 @@ class _Job:
             if not isinstance(error, RunFailed) and (self._has_joined or isinstance(error, EffectConflict)):
                 self.attempt.misuse(error)
             raise
+        except EffectLogControl:
+            if not self._jobs.are_awaited and isinstance(self.attempt.stop, Over | Parked | Held):
+                self.attempt.warn_of_task(
+                    "left-behind",
+                    f"a pool's job of task {self.attempt.task.name} has outlived its attempt (run "
+                    f"{self.attempt.run_id}), so its call was not made. Wait for the job in the task",
+                )
+            raise
         finally:
             self._end()
 
     def _end(self) -> None:
         with _lock:
             self.has_ended = True
-            self._jobs.submitted -= 1
+            self._jobs.submitted.discard(self)
             if self._has_joined:
                 self._jobs.joined -= 1
                 self._jobs.moved_at = time.monotonic()
@@ -103,8 +116,8 @@ def _for_submitter(function: Callable[..., Any]) -> Callable[..., Any]:
 wrap_pool_jobs(_for_submitter)
 
 
-async def wait_for(attempt: Attempt) -> None:
-    """Wait for the jobs of a body that has returned, so that their effects are recorded too.
+async def wait_for(attempt: Attempt, *, has_returned: bool) -> None:
+    """Wait for the jobs of a body that has ended, so that their effects are recorded too.
 
     A job that has joined is awaited until no call has begun or ended for one lease.
     """
@@ -113,14 +126,13 @@ async def wait_for(attempt: Attempt) -> None:
     while True:
         with _lock:
             idle = time.monotonic() - max(jobs.moved_at, attempt.calls.moved_at)
-            if attempt.stop is not None and (jobs.joined or attempt.body.refused):
-                attempt.body.refused = (
-                    True  # The run is unfinished, and its next attempt submits the jobs again.
-                )
-                return
-            if not jobs.submitted or idle >= (attempt.runtime.lease if jobs.joined else TIME_TO_JOIN):
-                jobs.are_let_go = True
-                return
+            if attempt.stop is not None and (jobs.joined or attempt.body.refused or not has_returned):
+                attempt.body.refused |= has_returned  # The next attempt submits the unfinished jobs again.
+                jobs.are_awaited = False
+            elif not jobs.submitted or idle >= (attempt.runtime.lease if jobs.joined else TIME_TO_JOIN):
+                jobs.are_awaited, jobs.are_let_go = False, has_returned
+        if not jobs.are_awaited:
+            return
         try:
             await asyncio.sleep(_POLL)
         except asyncio.CancelledError:  # The caller was cancelled.

@@ -448,6 +448,14 @@ async def test_a_rejected_request_gets_the_record_under_the_old_key(
     ] == [True] * 2
 
 
+async def test_a_new_sibling_of_such_a_call_asks_nothing(one_log: EffectLog, shop: Shop) -> None:
+    body = "await asyncio.gather(*map(pay, [1] if FIRST else [1, 2])); stop()"
+    _, asked = await answering(
+        one_log, shop, program(body, "n, m=None", "ignore='m'", kind="async def"), "reject"
+    )
+    assert (shop.sent, [CHANGED in one for one in asked]) == ([1, 2], [True])
+
+
 async def test_an_approved_request_is_sent_as_another_operation(one_log: EffectLog, shop: Shop) -> None:
     result, _ = await answering(one_log, shop, UNPROVEN["ignore="], "approve")
     assert (result, shop.sent) == ([3, 4, 5], [1, 2, 1, 2, 3])

@@ -32,7 +32,8 @@ from effectlog import (
     operation_id,
 )
 from effectlog._core import carried, context
-from effectlog._core.attempt import pool_jobs
+from effectlog._core.attempt import concurrent_work, pool_jobs
+from effectlog._core.attempt.body import Body
 
 __all__ = ["store"]
 
@@ -202,17 +203,21 @@ def test_a_doubt_in_a_job_holds_the_run_after_the_other_jobs(log: EffectLog) -> 
 # --- Jobs that outlive their task ---------------------------------------------------------------------------
 
 
-def test_a_task_that_returns_first_still_records_its_jobs(
-    log: EffectLog, pool: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("end", ["returns", "fails"])
+def test_a_task_that_ends_first_still_records_its_jobs(
+    log: EffectLog, pool: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
     monkeypatch.setattr(pool_jobs, "TIME_TO_JOIN", 30.0)
     is_awaited, wait_for = threading.Event(), pool_jobs.wait_for
-    monkeypatch.setattr(pool_jobs, "wait_for", lambda attempt: is_awaited.set() or wait_for(attempt))
+    monkeypatch.setattr(pool_jobs, "wait_for", lambda *one, **how: is_awaited.set() or wait_for(*one, **how))
 
     def invite() -> None:
         pool.map(lambda to: is_awaited.wait(30) and mail(to), EACH_ONCE)
+        if end == "fails":
+            raise LookupError("the card is declined")
 
-    task(invite)()
+    with suppress(LookupError):
+        task(invite, ONCE)()
     assert (SENT, len(log.sync.list_runs()[0].effects)) == (EACH_ONCE, 6)
 
 
@@ -237,7 +242,25 @@ def test_a_late_job_of_a_failed_attempt_leaves_its_request_to_the_retry(
         jobs[-1].result()
 
     task(invite)()
-    assert (type(jobs[0].exception()), SENT) == (AttemptOver, {"a": 1})
+    assert (type(jobs[0].exception()), SENT, take_unraised()) == (AttemptOver, {"a": 1}, ["left-behind"])
+
+
+@pytest.mark.parametrize("state", ["waiting", "held"])
+def test_a_job_is_sent_before_its_run_waits(
+    log: EffectLog, pool: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch, state: str
+) -> None:
+    is_awaited, count = threading.Event(), Body.unfinished_jobs.fget
+    monkeypatch.setattr(Body, "unfinished_jobs", property(lambda body: is_awaited.set() or count(body)))
+    refund = effect(key="refund", approval="Refund?")(lambda: None)
+
+    def ask() -> None:
+        pool.submit(lambda: is_awaited.wait(30) and mail("a"))
+        blocking.sleep("a day", 86_400) if state == "waiting" else refund()
+
+    with log.sync.worker(tasks=[asking := task(ask)]):
+        run = log.sync.enqueue(asking)
+        eventually_sync(lambda: run.record().state == state, timeout=30)
+    assert SENT == {"a": 1}
 
 
 def test_the_tasks_timeout_ends_the_wait_for_its_jobs(log: EffectLog, pool: ThreadPoolExecutor) -> None:
@@ -257,7 +280,10 @@ def test_the_tasks_timeout_ends_the_wait_for_its_jobs(log: EffectLog, pool: Thre
     assert "b" not in SENT
 
 
-def test_a_librarys_endless_job_lets_the_run_be_parked(log: EffectLog, pool: ThreadPoolExecutor) -> None:
+def test_a_librarys_endless_job_lets_the_run_be_parked(
+    log: EffectLog, pool: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(concurrent_work, "LEAVE_BEHIND_AFTER", 0.1)
     stopped = threading.Event()
 
     def remind() -> int:
