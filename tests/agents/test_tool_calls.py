@@ -123,11 +123,12 @@ async def test_calls_with_one_id_in_one_answer_are_told_apart(kind, log):
 
 
 @pytest.mark.parametrize("tool", [plain, refund, ship], ids=lambda tool: tool.__name__)
-async def test_outside_a_task_the_agent_runs_as_usual(kind, tool, monkeypatch):
+async def test_outside_a_task_the_agent_runs_as_usual(kind, tool, log, monkeypatch):
     monkeypatch.setitem(globals(), "operation_id", lambda: None)
     agent = scripted(kind, call(tool.__name__)).build([tool])
     assert await agent.run("help") == "done"
     assert agent.results == [("ok", "sent A")]
+    assert len(await log.list_runs()) == (tool is ship)  # The plain call of a task makes a run.
 
 
 # --- what the model hears ---

@@ -103,7 +103,6 @@ class Shop:
     """Also "contract", a resend to a bank that detects it, or "look-up"."""
     retry: str = "quick"
     """Also "default", "caller", "patient", or "ignore" for a task that ignores the card."""
-    has_key: bool = True
     suffix: str = ""
     """Renames the task alone."""
     aliases: tuple[str, ...] = ()
@@ -136,7 +135,7 @@ class Shop:
             connection.close()
 
     def send(self, what: str, card: str) -> str:
-        operation = operation_id() if self.has_key else "unrecorded"
+        operation = operation_id()
         if (status := self.request("POST", f"/{what}/{operation}/{card}")) != 200:
             raise {402: RefusedError, 503: DownError}[status](f"{status} for the {what}")
         return f"{what}-1"
@@ -184,8 +183,7 @@ class Shop:
     def declare(self):
         """Return the order's task, and all tasks that a worker needs."""
         quick = Retry(delay=0.01)
-        options = {"name": self.name + self.suffix, "aliases": self.aliases}
-        options |= {"key": f"{SECRET}:{{order}}"} if self.has_key else {}
+        options = {"name": self.name + self.suffix, "aliases": self.aliases, "key": f"{SECRET}:{{order}}"}
         retries = {"quick": {"retry": quick}, "caller": {"retry": "caller"}, "ignore": {"ignore": ["card"]}}
         retries["patient"] = {"retry": Retry.patient(delay=0.001)}
         options |= retries.get(self.retry, {})

@@ -61,27 +61,27 @@ async def reacts(how: str, trouble: str) -> None:
     raise error
 
 
-@durable_task(retry="caller")
+@durable_task(key="one", retry="caller")
 async def stops_at_its_error() -> None:
     await post("the charge")
     await post("parcel", "down")
 
 
-@durable_task(retry="caller")
+@durable_task(key="one", retry="caller")
 async def has_a_sibling() -> None:
     both = asyncio.Barrier(2)
     error, _ = await asyncio.gather(meet("left", both), meet("right", both), return_exceptions=True)
     raise error
 
 
-@durable_task(retry="caller")
+@durable_task(key="one", retry="caller")
 async def skips_a_refusal() -> None:
     with suppress(LookupError):
         await post("receipt", "refused")
     await stops_at_its_error.spec.function()
 
 
-@durable_task(retry="caller")
+@durable_task(key="one", retry="caller")
 async def sends_a_declared_alert() -> None:
     try:
         await post("parcel", "down")

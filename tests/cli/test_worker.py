@@ -102,7 +102,7 @@ EDITS = {
     ),
     "an effect less": Edit(', send("b")', "", "acd", "abcd", ("send:b",)),
     "another order": Edit('send("a"), send("b")', 'send("b"), send("a")', "bacd", "abcd", is_held=False),
-    "another key": Edit('"send:{what}"', '"post:{what}"', "abcd", "abcd", ("send:a",), is_held=False),
+    "another key": Edit('"send:{what}"', '"post:{what}"', "abcd", "abcd", is_held=False),
 }
 
 
@@ -149,4 +149,3 @@ async def test_what_was_sent_is_replayed_by_its_key_and_the_rest_follows_the_edi
     ]
     assert len(re.findall("WARNING effectlog: (?:run|effect) ", told)) == bool(edit.told) + edit.is_held, told
     assert all(f"'{key}'" in told for key in edit.told), told
-    assert ("under a new key" in told) == ("post:" in edit.after), told

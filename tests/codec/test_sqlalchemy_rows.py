@@ -166,7 +166,7 @@ def test_equal_fingerprints_of_rows_and_encoded_classes_match_no_changed_key(ses
     register(Tags, encode=len, decode=lambda cls, _: cls(), subclasses=True)
     template = KeyTemplate("{n}", charge, ["n", "row"])
     for row in (*(session.get(cls, 1) for cls in (Invoice, Voucher, Fee)), MoreTags()):
-        assert "database row" in template.why_not_determined({"n": 1, "row": [row]})
+        assert not template.is_determined({"n": 1, "row": [row]})
 
 
 def test_looking_for_rows_imports_no_framework() -> None:

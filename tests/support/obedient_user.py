@@ -233,11 +233,6 @@ class User:
         if (old := re.search(r"aliases=\['(.*?)'\]", words)) and self.shop.suffix:
             self.shop.aliases = (old[1],)
             self.redeploy()
-        if says("declare key="):
-            self.shop.has_key, self.shop.retry = True, "caller" if says('retry="caller"') else "quick"
-            self.redeploy()
-            self.did.append("declare")
-            return ""
         if says("other values"):
             self.card, self.cents = "visa", self.smaller_cart or self.cents
         anew = says("new key", "another key", "new run") and not says("if this is another operation")

@@ -21,7 +21,7 @@ def pay(final: bool) -> None:
     raise LookupError if final else ValueError
 
 
-@durable_task(retry=Retry(max_attempts=1))
+@durable_task(key="{final}", retry=Retry(max_attempts=1))
 def order(final: bool) -> None:
     pay(final) if final else pay.__wrapped__(final)
 

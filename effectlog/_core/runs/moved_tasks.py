@@ -188,9 +188,10 @@ class MovedTasks:
 
 
 def _may_be_renamed(task: TaskSpec) -> bool:
-    if task.named_by_module:
+    if task.named_by_module or task.is_new:
         return not task.is_new
-    return not (task.is_new or task.declared_aliases or task.name == task.default_name)
+    # Its ``name=`` may be new. Without a template, that rare case would be the only reason for a read.
+    return _has_template(task) and not task.declared_aliases and task.name != task.default_name
 
 
 def _has_template(task: TaskSpec) -> bool:

@@ -15,12 +15,12 @@ def seen_by(scene: str) -> object:
     return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=60).stdout)
 
 
-def test_each_order_is_charged_through_a_shared_pool_and_told_to_bind() -> None:
+def test_each_order_is_charged_through_a_shared_pool_and_recorded_in_its_own_run() -> None:
     assert seen_by("shared_pool") == {
         "results": ["ch_A", "ch_B", "ch_C"],
         "sent": ["A", "B", "C"],
-        "journal of A": [],
-        "told to bind": True,
+        "journal of A": ["charge"],
+        "told to bind": False,
     }
 
 

@@ -33,7 +33,7 @@ async def _errors(log: EffectLog) -> list[BaseException]:
     await log.enqueue(ship.with_options(idempotency_key=LONG), "a")
     keyed: Any = effect(key=lambda order: TOO_LONG, name="keyed")(lambda order: None)
 
-    @durable_task(name="calls")
+    @durable_task(name="calls", key="one")
     def calls() -> None:
         keyed("a")
 

@@ -106,6 +106,7 @@ ROWS = {
     "rename a dataclass that an effect gets, or add a field to it": ("Card", "Source", ""),
     "rename or move a class whose instances are stored": ("Order", "Sale", "no class 'shop:Order'"),
     "change an effect's return type, such as `str` to `int`": ("card) -> str", "card) -> int", "return int"),
+    "change a default": ("note)", "note, tries=5)", ""),
     "add a task parameter with a default": ("note)", "note, gift=False)", ""),
     "add a task parameter without a default, or remove or rename one": (
         "note)",

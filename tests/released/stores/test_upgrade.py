@@ -171,6 +171,7 @@ def test_a_known_key_returns_its_stored_run_and_a_purged_key_makes_a_new_one(sto
             key = run.idempotency_key
             if key is not None and not key.startswith(("event-", "dead:", "tick:", "lent-")):
                 args = log.get_run(run.id).record().args
+                args = {"order": key} if key.startswith("chosen") else args  # Its day was a default.
                 token = app.tenant.set("acme" if key.startswith("acme") else "default")
                 again = log.enqueue(tasks[run.task].with_options(idempotency_key=key), **args)
                 app.tenant.reset(token)

@@ -27,7 +27,7 @@ from effectlog.store.sql.statements import Migration, early_migrations, migratio
 
 GRAMMAR = {
     "all", "and", "any", "array", "as", "between", "bigint", "by", "cast", "check", "coalesce", "conflict", "exists", "extract",
-    "from", "greatest", "in", "key", "lateral", "least", "materialized", "not", "on", "operator", "or", "over", "select", "set", "then", "unique", "using",
+    "from", "greatest", "in", "key", "lateral", "least", "materialized", "not", "on", "operator", "or", "over", "select", "set", "then", "union", "unique", "using",
     "filter", "limit", "values", "when", "where", "with",
 }  # fmt: skip
 """Words before a parenthesis that name no function, or one that no schema can redefine."""
