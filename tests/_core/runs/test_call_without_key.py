@@ -32,6 +32,7 @@ from effectlog import (
     effect,
 )
 from effectlog._base.model import CALLER
+from effectlog._core.execution.first_caller import Executed
 
 __all__ = ["store"]
 
@@ -89,16 +90,23 @@ def test_two_calls_are_two_operations_unless_their_options_have_one_key(log: Eff
 
 
 @allows("unstored-result")
-def test_concurrent_calls_each_get_their_own_result(log: EffectLog) -> None:
-    all_returned = threading.Barrier(4)
+def test_concurrent_calls_each_get_their_own_result(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> None:
+    has_ended, is_overtaken, take = threading.Event(), threading.Event(), Executed.take
 
-    def make(number: int) -> Any:
-        all_returned.wait(30)
-        return number, threading.Lock()  # The store can't hold a lock.
+    def take_late(executed: Executed) -> Any:
+        """The first call takes its result only once the second call's run has ended, and before that call."""
+        if not has_ended.is_set():
+            has_ended.set(), is_overtaken.wait(30)
+        else:
+            is_overtaken.set(), first.result(30)
+        return take(executed)
 
-    with ThreadPoolExecutor(4) as callers:
-        results = list(callers.map(task(make), range(4)))
-    assert [(number, lock.locked()) for number, lock in results] == [(number, False) for number in range(4)]
+    monkeypatch.setattr(Executed, "take", take_late)
+    make = task(lambda number: (number, threading.Lock()))  # The store can't hold a lock.
+    with ThreadPoolExecutor(1) as caller:
+        first = caller.submit(make, 1)
+        assert has_ended.wait(30)
+        assert (make(2)[0], first.result()[0]) == (2, 1)
 
 
 @pytest.mark.parametrize("ended_by", ["the caller", "a worker"])
