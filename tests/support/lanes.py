@@ -58,7 +58,8 @@ NEEDED_IN = {
         _core/keys _core/runs/test_on_dead.py _core/runs/test_search.py _core/runs/within _core/telemetry
         _core/test_child_processes.py _core/effects/test_codec_outage.py system/test_ordinary_day.py
         _core/checks/test_sessions.py _core/checks/test_written_arguments.py _core/runs/test_live_errors.py
-        system/test_frozen_time.py system/patient
+        system/test_frozen_time.py system/patient _core/effects/determinism/test_everyday_jobs.py
+        _core/effects/determinism/test_handlers.py _core/effects/determinism/test_real_clients.py
     """,
     "history": "released/programs released/migrations",
 }

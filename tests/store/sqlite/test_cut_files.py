@@ -93,9 +93,9 @@ def copy_during(original: Path, script: str, side: str = "-wal") -> Path:
 @pytest.mark.usefixtures("_each_system")
 @pytest.mark.parametrize("lost", [1, 512, 4095, 5000])
 def test_a_cut_file_is_refused_until_it_is_copied_again(original: Path, lost: int) -> None:
-    cut(path := original.copy(original.with_name("orders.db")), lost)
+    cut(path := shutil.copy(original, original.with_name("orders.db")), lost)
     assert "Copy the original again" in refusal(path)
-    original.copy(path)
+    shutil.copy(original, path)
     pay_all(path)
     assert charged == ORDERS
 
@@ -182,7 +182,7 @@ def test_a_backup_replaces_a_lost_file(original: Path, left: int) -> None:
     os.truncate(path := copy_during(original, OTHER_PAGE), left)
     assert "-wal file away and restore a backup" in refusal(path)
     wal_of(path).rename(path.with_name("kept"))
-    backup.copy(path)
+    shutil.copy(backup, path)
     pay_all(path)
     assert charged == ORDERS
 
