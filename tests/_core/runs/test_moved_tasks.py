@@ -19,7 +19,7 @@ from support.hidden_keys import is_hidden
 from support.on_each_store import store
 from support.providers import task
 
-from effectlog import ConfigurationError, EffectLog, RunFailed, StoreError, durable_task, effect
+from effectlog import ConfigurationError, EffectLog, RunFailed, StoreError, current_attempt, durable_task, effect
 from effectlog._core.decorators.registry import _tasks
 from effectlog._core.runs import moved_tasks
 from effectlog.codec import JsonCodec
@@ -297,6 +297,20 @@ async def test_a_rename_with_aliases_passes_a_rolling_deploy(store: str) -> None
     with pytest.raises(ConfigurationError, match=r"till\.pay_order has a run"):
         await sell(store, declared(), "B")
     assert dict.fromkeys("ABCD", 1) == PAID
+
+
+async def test_a_caller_that_is_cancelled_during_the_check_still_makes_its_run(store: str) -> None:
+    async def hasty() -> None:
+        assert current_attempt().number < 10, "each attempt parks for a run that was never made"
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0):
+                await pay("B", 2)
+
+    await sell(store, declared(), "A")
+    pay = declared(path="till2.pay")
+    async with EffectLog(store) as log:
+        await log.run(task(hasty))
+    assert PAID == {"A": 1, "B": 1}
 
 
 async def test_tests_may_declare_a_task_again(store: str) -> None:
