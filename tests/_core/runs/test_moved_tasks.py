@@ -19,7 +19,15 @@ from support.hidden_keys import is_hidden
 from support.on_each_store import store
 from support.providers import task
 
-from effectlog import ConfigurationError, EffectLog, RunFailed, StoreError, current_attempt, durable_task, effect
+from effectlog import (
+    ConfigurationError,
+    EffectLog,
+    RunFailed,
+    StoreError,
+    current_attempt,
+    durable_task,
+    effect,
+)
 from effectlog._core.decorators.registry import _tasks
 from effectlog._core.runs import moved_tasks
 from effectlog.codec import JsonCodec
