@@ -26,6 +26,13 @@ def own_schedules(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_tasks, "_known", _tasks._known.copy())
 
 
+def forget_tasks(prefix: str) -> None:
+    """Undeclare the tasks whose names start so, as in a release that no longer has them."""
+    for names in (_tasks.specs, _tasks._known):
+        for name in [name for name in names if name.startswith(prefix)]:
+            del names[name]
+
+
 def _put_away_tasks_of(file: str) -> None:
     for name in [name for name, known in _tasks._known.items() if known.where.file == file]:
         _put_away[file][name] = _tasks.specs.pop(name), _tasks._known.pop(name)

@@ -188,8 +188,10 @@ class MovedTasks:
 
 
 def _may_be_renamed(task: TaskSpec) -> bool:
-    if task.named_by_module or task.is_new:
-        return not task.is_new
+    if task.is_new:
+        return False
+    if task.named_by_module:
+        return True
     # Its ``name=`` may be new. Without a template, that rare case would be the only reason for a read.
     return _has_template(task) and not task.declared_aliases and task.name != task.default_name
 

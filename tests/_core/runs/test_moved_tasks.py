@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 from support.hidden_keys import is_hidden
 from support.on_each_store import store
+from support.own_tasks import forget_tasks
 from support.providers import task
 
 from effectlog import (
@@ -28,7 +29,6 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog._core.decorators.registry import _tasks
 from effectlog._core.runs import moved_tasks
 from effectlog.codec import JsonCodec
 from effectlog.store.sqlite import SqliteStore
@@ -52,13 +52,7 @@ class Cart:
 def _forgotten() -> Iterator[None]:
     PAID.clear()
     yield
-    forget()
-
-
-def forget() -> None:
-    for names in (_tasks.specs, _tasks._known):
-        for name in [name for name in names if name.startswith("till")]:
-            del names[name]
+    forget_tasks("till")
 
 
 @effect(key="charge")
@@ -75,7 +69,7 @@ def declared(
         await charge(str(getattr(order, "id", order)))
 
     if alone:
-        forget()
+        forget_tasks("till")
     pay.__module__, _, pay.__qualname__ = path.partition(".")
     return durable_task(key=key, **options)(pay)
 
@@ -335,7 +329,7 @@ async def test_a_key_from_a_default_is_no_earlier_template(store: str) -> None:
         async def bill(order: str, day: date = today) -> None:
             await charge(order)
 
-        forget()
+        forget_tasks("till")
         async with EffectLog(store) as log:
             await durable_task(name="till.bill", key="{order}:{day:%d}")(bill)("A")
             await log.purge(older_than=timedelta(0))

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 from support.on_each_store import store
+from support.own_tasks import forget_tasks
 
 from effectlog import EffectLog, durable_task
-from effectlog._core.decorators.registry import _tasks
 from effectlog._tools.doctor.new_code import compare
 from effectlog.codec import JsonCodec
 
@@ -28,13 +28,7 @@ class Cart:
 @pytest.fixture(autouse=True)
 def _forgotten() -> Iterator[None]:
     yield
-    forget()
-
-
-def forget() -> None:
-    for names in (_tasks.specs, _tasks._known):
-        for name in [name for name in names if name.startswith("till")]:
-            del names[name]
+    forget_tasks("till")
 
 
 def declared(key: Any = "order:{order}", path: str = "till.pay", **options: Any) -> Any:
@@ -42,7 +36,7 @@ def declared(key: Any = "order:{order}", path: str = "till.pay", **options: Any)
 
     async def pay(order: Any, n: int = 1, card: str = "") -> None: ...
 
-    forget()
+    forget_tasks("till")
     pay.__module__, pay.__qualname__ = path.split(".")
     return durable_task(key=key, **options)(pay)
 
