@@ -101,6 +101,7 @@ MUTABLE: list[Any] = [
     undo_task._last_first,
     undo_task._undo_one,
     undo_task._call_for,
+    undo_task._why_unlike,
     undo_progress._is_late,
     replay_module.action_for,
     replay_module._check_same,
