@@ -306,7 +306,8 @@ async def test_a_caller_that_is_cancelled_during_the_check_still_makes_its_run(s
         assert current_attempt().number < 10, "each attempt parks for a run that was never made"
         with suppress(TimeoutError):
             async with asyncio.timeout(0):
-                await pay("B", 2)
+                # If Django is set up, a plain call visits its thread first, and would be cancelled there.
+                await pay.once("order:B", "B", 2)
 
     await sell(store, declared(), "A")
     pay = declared(path="till2.pay")
