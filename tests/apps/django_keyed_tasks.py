@@ -34,6 +34,11 @@ def pay(order):
     return order
 
 
+@durable_task
+def pay_without_key(order):
+    charge(order)
+
+
 @durable_task(key="pay:{order.pk}")
 async def pay_async(order):
     order.charge_id = await sync_to_async(charge)(order)

@@ -84,6 +84,17 @@ class Calls:
             keyed.pay_all(atomic=True)
         assert keyed.SENT == []
 
+    def test_a_call_without_a_key_is_refused_there_too_and_its_cures_charge_once(self):
+        with temporary_log():
+            with transaction.atomic():
+                with self.assertRaisesRegex(ConfigurationError, r"after the atomic\(\) block.*enqueue"):
+                    keyed.pay_without_key(self.order)
+                assert keyed.SENT == []
+                enqueue(keyed.pay_without_key, self.order)
+            run_tasks()
+            keyed.pay_without_key(Order.objects.create(pk=2, email="ann@example.com", cents=90))
+        assert keyed.SENT == [80, 90]
+
     def test_enqueue_uses_the_key(self):
         with temporary_log():
             with transaction.atomic():

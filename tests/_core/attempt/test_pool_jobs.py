@@ -21,6 +21,7 @@ from support.providers import task
 from effectlog import (
     AttemptOver,
     EffectLog,
+    EffectLogWarning,
     Retry,
     RunFailed,
     RunHeld,
@@ -182,6 +183,29 @@ def test_another_unread_refusal_fails_the_run_which_a_retry_finishes(log: Effect
     with log.sync.worker():
         run.result(30)
     assert SENT == {"a": 1}
+
+
+def test_a_task_that_reads_its_futures_as_advised_retries_a_refused_job(log: EffectLog) -> None:
+    refused = {"a", "b"}
+
+    @effect(key="mail", not_applied=ConnectionRefusedError)
+    def send(to: str) -> None:
+        if to in refused:
+            refused.remove(to)
+            raise ConnectionRefusedError
+        SENT[to] += 1
+
+    def invite(to: str, *, reads: bool) -> None:
+        with ThreadPoolExecutor(1) as threads:
+            job = threads.submit(send, to)
+        if reads:
+            job.result()
+
+    inviting = task(invite, key="{to}")
+    with pytest.warns(EffectLogWarning, match="Read each job's future"):
+        inviting("a", reads=False)
+    inviting("b", reads=True)
+    assert SENT == {"b": 1}
 
 
 def test_a_doubt_in_a_job_holds_the_run_after_the_other_jobs(log: EffectLog) -> None:

@@ -238,19 +238,40 @@ def sell(order):
     send("receipt")
 
 with EffectLog(sys.argv[1]) as log:
-    if "crash" in sys.argv:
+    if "work" not in sys.argv:
         sell("A")
-    with log.sync.worker():
-        log.sync.get_run(log.sync.list_runs()[0].id).result(30)
+    else:
+        with log.sync.worker():
+            for run in log.sync.list_runs():
+                if run.state != "cancelled":
+                    log.sync.get_run(run.id).result(30)
 """
+
+
+def output_of(folder: Path, *arguments: str) -> str:
+    (folder / "shop.py").write_text(SHOP)
+    done = subprocess.run(
+        [sys.executable, *arguments], cwd=folder, capture_output=True, text=True, timeout=60, check=False
+    )
+    assert done.returncode == 0 or "crash" in arguments, done
+    return done.stdout
 
 
 @pytest.mark.slow
 def test_a_worker_finishes_a_killed_call(tmp_path: Path, store: str) -> None:
-    (tmp_path / "shop.py").write_text(SHOP)
-    command = [sys.executable, "shop.py", store]
-    said = [
-        subprocess.run([*command, how], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
-        for how in ("crash", "work")
-    ]
-    assert [one.stdout for one in said] == ["charge\n", "receipt\n"], said
+    sent = [output_of(tmp_path, "shop.py", store, how) for how in ("crash", "work")]
+    assert sent == ["charge\n", "receipt\n"]
+
+
+@pytest.mark.slow
+def test_a_killed_call_is_cancelled_if_its_caller_has_repeated_it(tmp_path: Path, store: str) -> None:
+    def command(name: str) -> str:
+        return output_of(tmp_path, "-m", "effectlog", name, killed.id, "--store", store)
+
+    sent = [output_of(tmp_path, "shop.py", store, how) for how in ("crash", "repeat")]
+    assert sent == ["charge\n", "charge\nreceipt\n"]
+    with EffectLog(store) as log:
+        _, killed = log.sync.list_runs()
+    assert "may have repeated the call as another run. If so, cancel this one first" in command("show")
+    command("cancel")
+    assert output_of(tmp_path, "shop.py", store, "work") == ""

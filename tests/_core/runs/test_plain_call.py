@@ -254,6 +254,11 @@ def test_a_decorator_that_supplies_an_argument_is_refused_with_a_cure(opened: Ef
         durable_task(key="one", name="supplied")(supplied)()
     assert durable_task(key="one")(lambda: supplied())() == "ch_A"  # noqa: PLW0108
 
+    without_key = durable_task(name="supplied-without-key")(supplied)
+    with pytest.raises(TypeError, match=r"needs no record, write \w+\.__wrapped__\(\.\.\.\)"):
+        without_key()
+    assert (without_key.__wrapped__(), SENT) == ("ch_A", ["A", "A"])
+
 
 def test_the_wrapped_function_stays_plain(opened: EffectLog) -> None:
     assert [pay.__wrapped__("A"), pay.__wrapped__("A")] == ["ch_A"] * 2
