@@ -37,12 +37,16 @@ def _local(monkeypatch: pytest.MonkeyPatch) -> None:
     stay_local(monkeypatch)
 
 
+def client_class(sdk: str) -> Any:
+    return getattr(import_module(sdk.removeprefix("Async").lower()), sdk)
+
+
 def by_stainless(sdk: str, call: Call) -> None:
     async def post() -> None:
         async with make(**options) as client:
             await client.post("/messages", cast_to=object)
 
-    make = getattr(import_module(sdk.removeprefix("Async").lower()), sdk)
+    make = client_class(sdk)
     options = {"api_key": "key", "base_url": call.url, "max_retries": call.tries - 1}
     with patch.object(make, "_calculate_retry_timeout", return_value=0):
         if sdk.startswith("Async"):
@@ -124,6 +128,8 @@ CLIENTS: dict[str, Any] = {**SDKS, **MIDDLEWARES, "stripe": http_clients.by_stri
 async def under_hold(log: EffectLog, send: Callable[[Call], object], call: Call) -> tuple[str, int]:
     """Return the run's state, and how often the effect's function was called."""
     calls = []
+    if send in SDKS.values():  # On a busy machine, its first import outlasts the wait for the run.
+        client_class(*send.args)
 
     @effect(key="send", in_doubt="hold", not_applied=(NOT_SENT, caused_by(NOT_SENT), http_status(429)))
     async def sends() -> None:
