@@ -108,7 +108,7 @@ def _for_submitter(function: Callable[..., Any]) -> Callable[..., Any]:
         here = outer.attempt
     if isinstance(here, Request | None):
         return function
-    # ``asyncio.to_thread`` brings the task's whole context, and gives the job's error to the task.
+    # A job of ``asyncio.to_thread`` has the task's context already, and the task awaits its error.
     has_context = isinstance(getattr(getattr(function, "func", None), "__self__", None), Context)
     return as_job(function if has_context else _Job(cast("Attempt", here), function))
 

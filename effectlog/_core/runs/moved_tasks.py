@@ -161,8 +161,8 @@ class MovedTasks:
                 aliases = json.dumps([*task.declared_aliases, name], ensure_ascii=False)
                 is_other = f"name={json.dumps(task.name)}" if task.declared_aliases else "aliases=[]"
                 return (
-                    f"task {name} has a run with the key {shown(key)}, and isn't declared here. If that is this "
-                    f"task's earlier name, the call would send everything again: give its @durable_task "
+                    f"task {name} has a run with the key {shown(key)}, and isn't declared here. If that is "
+                    "this task's earlier name, the call would send everything again: give its @durable_task "
                     f"aliases={aliases}. If it is another task, give this one {is_other}"
                 )
         return ""
@@ -179,10 +179,10 @@ class MovedTasks:
                     or differing_parameters(task, stored, command.compared, row.run_ids[0], self._seals)
                 ):
                     return (
-                        f"its key= has changed, and these arguments have a run under the key {shown(old)}. The "
-                        f"call would send everything again. Restore key=, or reach that run by "
-                        f"{short_name(task.function)}.once(OLD_KEY, ...). Only if all such calls are new work, "
-                        "write key= as a callable, which isn't checked"
+                        f"its key= has changed, and these arguments have a run under the key {shown(old)}. "
+                        "The call would send everything again. Restore key=, or reach that run by "
+                        f"{short_name(task.function)}.once(OLD_KEY, ...). Only if all such calls are new "
+                        "work, write key= as a callable, which isn't checked"
                     )
         return ""
 

@@ -22,8 +22,8 @@ async def changed_key(store: SqlReads, task: TaskSpec, decode: Decode) -> str:
         return ""
     return (
         f"the key= of task {task.name} fits none of its latest runs, such as the one with the key "
-        f"{shown(calls[0][0])}. If key= has changed, a repeated call is refused or sends everything again: restore "
-        "it while repeats can arrive"
+        f"{shown(calls[0][0])}. If key= has changed, a repeated call is refused or sends everything again: "
+        "restore it while repeats can arrive"
     )
 
 

@@ -80,7 +80,8 @@ def about_changed_key(what: str, applied: Applied) -> Detour:
         applied,
         f"Would be sent: {what}.",
         "Approve: it is sent too, and the task goes on. That is right only if it is another operation.",
-        "Reject: it is never sent, and the task goes on with that record. That is right if only the key is new.",
+        "Reject: it is never sent, and the task goes on with that record. "
+        "That is right if only the key is new.",
         f"{TO_AVOID}Keep an effect's key while runs that have recorded it are unfinished.",
     )
 
