@@ -4,6 +4,7 @@ twice, without an approval, or never."""
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -33,6 +34,7 @@ async def test_a_request_and_a_concurrent_question_pass_the_crash_matrix(
     calls = sorted(["mail ann", "pay bob"], key=lambda call: call != FIRST.get(way, "mail ann"))
     task, *arguments = makes(way, *calls)
     report = await run_matrix(task, *arguments, faults=CRASH, store=tests_store)
+    gc.collect()  # After a crash, "wait" leaves an error unread. asyncio would log that in a later test.
     report.raise_if_unsafe()
     faults = {result.fault for result in report.results}
     assert {
