@@ -40,8 +40,6 @@ class Jobs:
         self.moved_at = 0.0
         """When the body ended, or a job that had joined last ended (monotonic)."""
         self.are_awaited = True
-        self.are_let_go = False
-        """Whether the task has returned and waits no longer. No retry follows, so a job is on its own."""
 
 
 class _Job:
@@ -61,7 +59,7 @@ class _Job:
 
     def join(self) -> Attempt | None:
         with _lock:
-            if self.has_ended or self._jobs.are_let_go:
+            if self.has_ended:
                 return None
             if not self._has_joined:
                 self._has_joined = True
@@ -81,7 +79,8 @@ class _Job:
                 self.attempt.misuse(error)
             raise
         except EffectLogControl:
-            if not self._jobs.are_awaited and isinstance(self.attempt.stop, Over | Parked | Held):
+            is_left = not (self._jobs.are_awaited or self.attempt.body.has_returned)
+            if is_left and isinstance(self.attempt.stop, Over | Parked | Held):
                 self.attempt.warn_of_task(
                     "left-behind",
                     f"a pool's job of task {self.attempt.task.name} has outlived its attempt (run "
@@ -130,7 +129,7 @@ async def wait_for(attempt: Attempt, *, has_returned: bool) -> None:
                 attempt.body.refused |= has_returned  # The next attempt submits the unfinished jobs again.
                 jobs.are_awaited = False
             elif not jobs.submitted or idle >= (attempt.runtime.lease if jobs.joined else TIME_TO_JOIN):
-                jobs.are_awaited, jobs.are_let_go = False, has_returned
+                jobs.are_awaited = False
         if not jobs.are_awaited:
             return
         try:

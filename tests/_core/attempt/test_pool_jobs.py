@@ -216,8 +216,11 @@ def test_a_doubt_in_a_job_holds_the_run_after_the_other_jobs(log: EffectLog) -> 
             raise TimeoutError
 
     def pay_all() -> None:
+        are_submitted = threading.Event()  # A job that the task has yet to submit doesn't delay the hold.
         with ThreadPoolExecutor(3) as threads:
-            list(threads.map(pay, EACH_ONCE))
+            paid = threads.map(lambda to: are_submitted.wait(30) and pay(to), EACH_ONCE)
+            are_submitted.set()
+            list(paid)
 
     with pytest.raises(RunHeld, match="pay:b"):
         task(pay_all)()
@@ -245,13 +248,11 @@ def test_a_task_that_ends_first_still_records_its_jobs(
     assert (SENT, len(log.sync.list_runs()[0].effects)) == (EACH_ONCE, 6)
 
 
-def test_a_late_job_is_sent_as_in_the_bare_program_and_warns(
-    log: EffectLog, pool: ThreadPoolExecutor
-) -> None:
+def test_a_late_job_is_sent_as_in_the_bare_program(log: EffectLog, pool: ThreadPoolExecutor) -> None:
     has_ended, jobs = threading.Event(), []
     task(lambda: jobs.append(pool.submit(lambda: has_ended.wait(30) and mail("a"))))()
     has_ended.set()
-    assert (jobs[0].result(), SENT, take_unraised()) == ("a", {"a": 1}, ["outside-task"])
+    assert (jobs[0].result(), SENT) == ("a", {"a": 1})
 
 
 def test_a_late_job_of_a_failed_attempt_leaves_its_request_to_the_retry(
