@@ -79,7 +79,7 @@ class Hides:
 
 @pytest.mark.parametrize("client", [requests, httpx])
 @pytest.mark.parametrize("way", ["url", "header", "own error"])
-def test_a_secret_bypasses_the_codec_only_in_a_quoted_url(tmp_path: Path, client: Any, way: str) -> None:
+def test_a_requests_token_never_bypasses_the_codec(tmp_path: Path, client: Any, way: str) -> None:
     @durable_task(name=f"secret-{client.__name__}-{way[:3]}", key="order", retry="caller")
     @effect(key="post", in_doubt="hold")
     def post(url: str) -> None:
@@ -94,4 +94,4 @@ def test_a_secret_bypasses_the_codec_only_in_a_quoted_url(tmp_path: Path, client
     log = EffectLog(tmp_path / "runs.db", codec=Hides())
     with peers.answering(500, {}) as (url, _), log, pytest.raises(RunHeld):
         post(url)
-    assert is_stored(tmp_path, SECRET) == (way == "url")
+    assert not is_stored(tmp_path, SECRET)

@@ -22,7 +22,6 @@ from support.providers import current, providers, send_async, task
 from effectlog import (
     ConfigurationError,
     EffectLog,
-    EffectLogWarning,
     EffectRejected,
     EncodingError,
     IdempotencyConflict,
@@ -152,18 +151,6 @@ async def test_a_second_attempt_gets_no_used_up_file(log, providers) -> None:
         await upload(io.StringIO("text"))
     await upload(io.StringIO("text"))
     assert providers.applied == ["text"]
-
-
-@pytest.mark.parametrize("in_text", [False, True])
-async def test_an_error_that_quotes_a_secret_warns(log, in_text) -> None:
-    @effect(key="post", ignore="token", not_applied=OSError)
-    async def post(token: str) -> None:
-        error = OSError(f"no route to /bot{token * in_text}/send")
-        error.params = {} if in_text else {"key": token}
-        raise error
-
-    with pytest.warns(EffectLogWarning, match="quotes its ignored argument 'token'"), pytest.raises(OSError):
-        await lending(post, "token")("123456:secret")
 
 
 def test_the_crash_matrix_lends_in_every_round() -> None:
