@@ -51,7 +51,7 @@ async def instead_of_resend(state: CallState, effect: EffectRow) -> BaseExceptio
     mark = attempt.marks.rows[forms.NOT_RESENT.id(effect.requests, effect.key)]
     if mark.value is None:  # A made-up error could start a fallback.
         state.hold(_WHY)
-    error = as_raised(mark.value, attempt.runtime.codec, effect.error)
+    error = as_raised(mark.value, attempt.runtime.codec, effect.error, state.secrets)
     is_refusal = isinstance(error, spec.not_applied)
     is_final = isinstance(error, spec.final) and not (is_refusal or names_status(spec.not_applied, error))
     if mark.by is None and (is_final or is_refusal):
