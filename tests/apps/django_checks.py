@@ -173,6 +173,10 @@ def in_finance(request, action, name):
     return request.user.groups.filter(name="finance").exists()
 
 
+def staff_may_look(request, action, name):
+    return action == "look" or request.user.is_superuser
+
+
 async def in_finance_async(request, action, name):
     return await request.user.groups.filter(name="finance").aexists()
 
@@ -210,7 +214,16 @@ class Page(WithLog):
             self.log_in()
         assert self.approver() is None
 
-    def test_staff_may_look_but_not_decide(self):
+    def test_staff_see_nothing_and_learn_the_way_on(self):
+        self.log_in(is_staff=True)
+        for page in "", "runs", f"runs/{self.run_id}", self.form.removeprefix("/effectlog/"):
+            response = self.client.get(f"/effectlog/{page}")
+            self.assertContains(response, "EFFECTLOG['AUTHORIZE']", status_code=403)
+        assert (self.approve(origin="http://testserver"), self.approver()) == (403, None)
+        assert self.client.get("/admin/").status_code == 200
+
+    @override_settings(EFFECTLOG={"AUTHORIZE": "shop.test_more.staff_may_look"})
+    def test_a_rule_lets_staff_look_but_not_decide(self):
         self.log_in(is_staff=True)
         response = self.client.get("/effectlog/")
         self.assertContains(response, "payout")

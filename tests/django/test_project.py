@@ -35,7 +35,7 @@ def test_manage_py_test_passes_and_never_opens_the_real_store(project: Project, 
     """Most checks of the backend, the mail and the page are in ``django_checks``."""
     project.settings["EFFECTLOG"] = {"STORE": "real.db"} if database == "postgres" else {}
     output = project.run("-W", "error::ResourceWarning", "manage.py", "test", "--shuffle")
-    assert "Ran 25 tests" in output
+    assert "Ran 26 tests" in output
     assert "ResourceWarning" not in output
     assert not [*project.folder.glob("real.db*"), *project.folder.glob("db.sqlite3*")]
 
