@@ -2,19 +2,84 @@
 # ruff: noqa: PT027 - Django runs these, without pytest
 
 import asyncio
+import datetime as dt
 import warnings
 from contextvars import ContextVar
+from dataclasses import dataclass
+from importlib import import_module
+from importlib.util import find_spec
+from unittest.mock import patch
 
 from asgiref.sync import async_to_sync, sync_to_async
-from django.db import transaction
+from django.conf import settings
+from django.contrib import admin
+from django.contrib.auth.models import User
+from django.db import connection, transaction
 from django.test import SimpleTestCase, TestCase, TransactionTestCase, override_settings
+from django.urls import path
 from django.utils import timezone, translation
 from shop import keyed
 from shop.models import Order
 
-from effectlog import ConfigurationError, EffectLogWarning, EncodingError, RunFailed, durable_task
+from effectlog import ConfigurationError, EncodingError, Retry, RunFailed, durable_task, effect
 from effectlog.django import enqueue, get_log
 from effectlog.django.testing import run_tasks, temporary_log
+
+
+@dataclass(frozen=True)
+class Frozen(Exception):
+    code: int
+
+
+@durable_task(retry=Retry(max_attempts=1))
+def refuse():
+    raise Frozen(1)
+
+
+@durable_task(retry=Retry(max_attempts=1))
+async def refuse_async():
+    raise Frozen(1)
+
+
+def local_times():
+    days = (dt.datetime(2030, month, 1, tzinfo=dt.UTC) for month in (1, 7))
+    return [timezone.localtime(day).isoformat() for day in days]
+
+
+durable_local_times = durable_task(local_times)
+durable_language = durable_task(name="language")(lambda: translation.get_language())  # noqa: PLW0108
+site = admin.AdminSite(name="speaking")
+
+
+@durable_task(key="say:{pk}")
+@effect(key="say", in_doubt="hold")
+def say(pk):
+    keyed.SENT.append(keyed.locale())
+
+
+@admin.register(Order, site=site)
+class OrderAdmin(admin.ModelAdmin):
+    actions = ("speak",)
+
+    def speak(self, request, orders):
+        say(orders.get().pk)
+
+
+urlpatterns = [path("admin/", site.urls)]
+
+
+class InTheAdmin:
+    def test_a_call_under_atomic_requests_has_the_language_of_its_request(self):
+        middleware = [*settings.MIDDLEWARE, "django.middleware.locale.LocaleMiddleware"]
+        self.enterContext(override_settings(ROOT_URLCONF=__name__, MIDDLEWARE=middleware))
+        self.enterContext(patch.dict(connection.settings_dict, ATOMIC_REQUESTS=True))
+        self.addCleanup(translation.deactivate)
+        self.client.force_login(User.objects.create_superuser("ann"))
+        form = {"action": "speak", "_selected_action": self.order.pk}
+        for language in "de", "fr":
+            response = self.client.post("/admin/shop/order/", form, headers={"accept-language": language})
+            assert response.status_code == 302
+        assert keyed.SENT == [["Ja", "UTC"]]
 
 
 class Calls:
@@ -104,11 +169,11 @@ class Calls:
         assert keyed.SENT == [80]
 
 
-class InTestCase(Calls, TestCase):
+class InTestCase(Calls, InTheAdmin, TestCase):
     pass
 
 
-class InTransactionTestCase(Calls, TransactionTestCase):
+class InTransactionTestCase(Calls, InTheAdmin, TransactionTestCase):
     pass
 
 
@@ -151,24 +216,44 @@ class Locale(SimpleTestCase):
         assert as_in_asgiref_3_8.get() == {"value": "de"}
         assert keyed.locale() == ["Ja", "Asia/Tokyo"]
 
+    def test_a_frozen_error_passes_it_unchanged(self):
+        for call in refuse, async_to_sync(refuse_async):
+            with self.assertRaises(Frozen):
+                call()
+
     def test_lazy_text_is_no_key(self):
         with self.assertRaisesMessage(ConfigurationError, "changes with the active language"):
             keyed.speak(translation.gettext_lazy("Yes"))
 
-    def test_without_the_setting_attempts_start_with_the_defaults(self):
+    def test_by_default_a_call_carries_it_and_an_enqueue_does_not(self):
         for speak in (keyed.speak, async_to_sync(keyed.speak_async)):
-            with self.assertWarnsRegex(EffectLogWarning, "CARRY_LOCALE"):
-                assert speak("a", translation.gettext_lazy("No")) == ["Yes", "UTC", "Nein"]
-        with warnings.catch_warnings(record=True, action="always") as caught:
-            with override_settings(EFFECTLOG={"CARRY_LOCALE": False}):
-                keyed.speak("b")
-            with translation.override("en"), timezone.override(None):
-                keyed.speak("c")
-        assert caught == []
+            assert speak("a", translation.gettext_lazy("No")) == ["Ja", "Asia/Tokyo", "Nein"]
         assert keyed.locale() == ["Ja", "Asia/Tokyo"]
+        run = get_log().sync.enqueue(keyed.speak, "b")
+        run_tasks()
+        assert run.result(20) == ["Yes", "UTC", ""]
+
+    @override_settings(EFFECTLOG={"CARRY_LOCALE": False})
+    def test_the_setting_turns_that_off(self):
+        assert keyed.speak("a") == ["Yes", "UTC", ""]
+
+    def test_every_kind_of_zone_gives_the_task_its_callers_local_times(self):
+        zones = [dt.UTC, timezone.get_fixed_timezone(-330), dt.timezone(dt.timedelta(hours=2), "Mine")]
+        zones.append(dt.timezone(dt.timedelta(hours=9)))
+        if find_spec("dateutil"):
+            tz = import_module("dateutil.tz")
+            zones += [tz.gettz("Europe/Berlin"), tz.tzutc(), tz.tzoffset(None, 3600)]
+        for zone in zones:
+            with timezone.override(zone):
+                assert durable_local_times() == local_times()
+        with translation.override(None):
+            assert keyed.speak("a") == [*keyed.locale(), ""]
+
+    @override_settings(USE_TZ=False, TIME_ZONE=None)
+    def test_a_project_without_a_time_zone_carries_its_language(self):
+        assert durable_language() == "de"
 
 
-@override_settings(EFFECTLOG={"CARRY_LOCALE": False})
 class InASyncViewUnderAsgi(SimpleTestCase):
     async def test_an_undo_does_not_wait_for_the_views_thread(self):
         with self.assertRaises(keyed.Declined):

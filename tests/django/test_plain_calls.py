@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 @pytest.mark.parametrize("database", ["sqlite", "postgres"])
 def test_the_projects_tests_need_no_preparation(project: Project, database: str) -> None:
     output = project.run("-W", "error::ResourceWarning", "manage.py", "test", "shop.plain", "--shuffle")
-    assert "Ran 29 tests" in output
+    assert "Ran 35 tests" in output
     assert "Warning" not in output
 
 
