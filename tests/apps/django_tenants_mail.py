@@ -1,6 +1,6 @@
 """Tenants send mail through the outbox, and a worker delivers it. Prints effectlog's warnings.
 
-Arguments: PostgreSQL's URL, the SMTP port, and any of "own backend" and "recipe".
+Arguments: PostgreSQL's URL, the SMTP port, and optionally "own backend". The project has no tenant model.
 """
 
 import sys
@@ -41,11 +41,6 @@ given = {"EMAIL_BACKEND": OUTBOX, "EMAIL_HOST": "127.0.0.1", "EMAIL_PORT": smtp_
 if django.VERSION >= (6, 1):
     given = {"MAILERS": {"default": {"BACKEND": OUTBOX, "OPTIONS": {"host": "127.0.0.1", "port": smtp_port}}}}
 given["EFFECTLOG"] = {"EMAIL_BACKEND": "__main__.TenantsBackend"} if "own backend" in sys.argv else {}
-if "recipe" in sys.argv:
-    from tenants import InSchema
-
-    given["EXTRA_SET_TENANT_METHOD_PATH"] = "tenants.remember"
-    given["EFFECTLOG"]["OPTIONS"] = {"around": InSchema}
 settings.configure(
     INSTALLED_APPS=SHARED,
     SHARED_APPS=SHARED,

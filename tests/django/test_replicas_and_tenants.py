@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 import sys
@@ -10,8 +9,8 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
-from django_project import PAGE
 from support.mail_server import mail_server, reserved_port
+from support.released_builds import LATEST, environment_of, manual_of
 
 pytestmark = pytest.mark.slow
 APPS = Path(__file__).parents[1] / "apps"
@@ -34,46 +33,46 @@ def test_a_task_loads_its_row_from_where_the_router_writes(tmp_path: Path, repli
 
 
 @pytest.fixture
-def with_recipe(tmp_path: Path) -> dict[str, str]:
-    """The environment for a program that imports the page's ``tenants.py``."""
+def database(postgres_database: str) -> str:
     if not find_spec("django_tenants"):
         pytest.skip("needs django-tenants")
-    (recipe,) = re.findall(r"^# tenants\.py, .*?\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
-    (tmp_path / "tenants.py").write_text(recipe)
-    path = os.pathsep.join(filter(None, [str(tmp_path), os.environ.get("PYTHONPATH")]))
-    return os.environ | {"PYTHONPATH": path}
+    return postgres_database
 
 
-def test_a_tenants_row_is_refused_until_the_pages_recipe_is_in_place(
-    tmp_path: Path, with_recipe: dict[str, str], postgres_database: str
+def test_each_run_executes_in_its_callers_schema(tmp_path: Path, database: str) -> None:
+    output(tmp_path, "django_tenants_checks.py", database)
+
+
+def test_async_attempts_keep_their_schemas_apart_without_the_app(tmp_path: Path, database: str) -> None:
+    output(tmp_path, "django_tenants_checks.py", database, "no app")
+
+
+@pytest.mark.history
+@pytest.mark.parametrize(
+    ("before", "after"), [("bare", "bare"), ("recipe", "recipe"), ("recipe", "bare")], ids=str
+)
+def test_runs_of_0_7_go_on_and_are_not_paid_again(
+    tmp_path: Path, database: str, before: str, after: str
 ) -> None:
-    output(tmp_path, "django_tenants_shop.py", postgres_database, env=with_recipe)
+    """The recipe is that of the guide of 0.7.0. A project may keep it, or delete it."""
+    guide = manual_of(LATEST)["docs/guides/django.md"]
+    (recipe,) = re.findall(r"^# tenants\.py, .*?\n(.*?)^```", guide, re.MULTILINE | re.DOTALL)
+    (tmp_path / "tenants.py").write_text(recipe)
+    output(tmp_path, "django_tenants_upgrade.py", database, before, "make", env=environment_of(LATEST))
+    output(tmp_path, "django_tenants_upgrade.py", database, after, f"made {before}")
 
 
 @pytest.mark.parametrize(
-    ("words", "senders", "warns"),
-    [
-        ([], ["shop", "shop", "shop"], False),
-        (["own backend", "recipe"], ["acme", "bolt", "public"], False),
-        (["own backend"], ["public", "public", "public"], True),
-    ],
-    ids=["SMTP", "own backend with the recipe", "own backend without it"],
+    ("words", "senders"),
+    [([], ["shop", "shop", "shop"]), (["own backend"], ["acme", "bolt", "public"])],
+    ids=["SMTP", "own backend"],
 )
-def test_a_tenants_committed_mail_is_delivered_and_warns_only_of_a_wrong_schema(
-    tmp_path: Path,
-    with_recipe: dict[str, str],
-    postgres_database: str,
-    words: list[str],
-    senders: list[str],
-    warns: bool,
+def test_a_tenants_committed_mail_is_delivered_from_its_schema_without_a_tenant_model(
+    tmp_path: Path, database: str, words: list[str], senders: list[str]
 ) -> None:
     with reserved_port() as port, mail_server(port) as inboxes:
-        warned = output(
-            tmp_path, "django_tenants_mail.py", postgres_database, str(port), *words, env=with_recipe
-        )
+        assert output(tmp_path, "django_tenants_mail.py", database, str(port), *words) == ""
     assert {to: [one["From"] for one in mails] for to, mails in inboxes.mails.items()} == {
         f"{to}@example.com": [f"{sender}@example.com"]
         for to, sender in zip(("ann", "bob", "eve"), senders, strict=True)
     }
-    expected = r".*would execute in the schema 'public'.*'acme'.*django\.md#tenants.*\n" if warns else ""
-    assert re.fullmatch(expected, warned)
