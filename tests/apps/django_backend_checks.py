@@ -112,9 +112,12 @@ class Backend(TestCase):
         with self.assertWarnsRegex(EffectLogWarning, "keeps the concurrency= of backend 'default'"):
             fail.using(backend="serial").enqueue()
 
-    def test_a_task_that_no_worker_would_find_warns(self):
-        with self.assertWarnsRegex(EffectLogWarning, "declared with backend 'dummy'"):
-            foreign.using(backend="default").enqueue()
+    def test_a_task_that_no_worker_would_find_is_refused(self):
+        for _ in range(2):  # A refusal must not declare it.
+            with self.assertRaisesRegex(Exception, r"backend 'dummy'.*@task\(backend='default'\)"):  # noqa: PT027
+                foreign.using(backend="default").enqueue()
+        run_tasks()
+        assert get_log().sync.list_runs() == []
 
     def test_a_worker_that_lacks_the_alias_releases_the_run(self):
         with self.captureOnCommitCallbacks(execute=True):

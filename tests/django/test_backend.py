@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import signal
+import subprocess
+import sys
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import django
 import pytest
 from django_project import PAGE, Project, read_until
+from support.released_builds import LATEST, environment_of
 from support.snippets import code_blocks
 
 from effectlog import EffectLog, RunFailed
@@ -64,6 +68,23 @@ def finish(shop: Project) -> list[Any]:
 @pytest.mark.slow
 def test_aliases_receivers_and_rounds(shop: Project) -> None:
     assert "Ran 9 tests" in shop.run("manage.py", "test", "shop.backend_checks", "--shuffle")
+
+
+@pytest.mark.slow
+@pytest.mark.history
+@pytest.mark.gate_runs("sqlite")
+@pytest.mark.parametrize("database", ["sqlite", "postgres"])
+def test_tasks_that_0_7_has_stored_go_on_with_their_operation_ids(
+    tmp_path: Path, database: str, request: pytest.FixtureRequest
+) -> None:
+    store = "runs.db" if database == "sqlite" else request.getfixturevalue("postgres_database")
+    program = [sys.executable, Path(__file__).parents[1] / "apps/django_other_backend.py"]
+    before, after = (
+        subprocess.check_output([*program, step, store], cwd=tmp_path, env=env, text=True).splitlines()
+        for step, env in (("make", environment_of(LATEST)), ("finish", None))
+    )
+    assert (before[0].split()[0], sorted(line.split()[0] for line in after)) == ("charge", ["mail", "ship"])
+    assert before[-1] in after
 
 
 @pytest.mark.slow
