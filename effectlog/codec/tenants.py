@@ -64,13 +64,12 @@ def call_in(name: object, function: Callable[[], Any]) -> Any:
 def _lazy_tenant(name: str) -> Any:
     """Return the value for ``connection.tenant``, which loads the tenant's row at its first use."""
     from django.utils.functional import SimpleLazyObject
-    from django_tenants.postgresql_backend.base import FakeTenant
 
     def load() -> Any:
         with suppress(LookupError):  # A project may have schemas, but no model for them.
-            rows = library().get_tenant_model()._base_manager
-            return rows.filter(schema_name=name).first() or FakeTenant(name)
-        return FakeTenant(name)
+            if row := library().get_tenant_model()._base_manager.filter(schema_name=name).first():
+                return row
+        return sys.modules["django_tenants.postgresql_backend.base"].FakeTenant(name)
 
     tenant = SimpleLazyObject(load)
     vars(tenant).update(schema_name=name, domain_url=None)  # The library's filter for logs reads both.
@@ -79,14 +78,16 @@ def _lazy_tenant(name: str) -> Any:
 
 def _refusing_if_dropped(name: str) -> Callable[..., Any]:
     """Return a wrapper for statements. PostgreSQL would skip a missing schema, and use the public tables."""
-    exists = False
+    exists = is_checking = False
 
     def checked(execute: Any, sql: Any, params: Any, many: bool, context: dict[str, Any]) -> Any:
-        nonlocal exists
-        if not exists and (connection := context["connection"]).schema_name == name:
-            with connection.wrap_database_errors, connection.connection.cursor() as cursor:
-                cursor.execute("SELECT 1 FROM pg_catalog.pg_namespace WHERE nspname = %s", [name])
-                exists = cursor.fetchone() is not None
+        nonlocal exists, is_checking
+        if not (exists or is_checking) and (connection := context["connection"]).schema_name == name:
+            is_checking = True  # The check's own statements come here too.
+            try:
+                exists = library().schema_exists(name, connection.alias)
+            finally:
+                is_checking = False
             if not exists:
                 raise ConfigurationError(
                     f"the tenant's schema {name!r} doesn't exist, so a query was refused: it would have used "
