@@ -15,7 +15,7 @@ from typing import Any
 
 from effectlog._core.attempt.body import complete_threadsafe, running_loop
 from effectlog._core.flow import handled_error
-from effectlog.codec import orm_rows
+from effectlog.codec import orm_rows, tenants
 
 _Job = tuple[Callable[[], Any], asyncio.Future[Any]]
 
@@ -85,3 +85,8 @@ async def on_callers_thread[T](function: Callable[[], T], *, queries: bool = Fal
     if (caller := blocked.get(asyncio.current_task())) is not None:
         return await caller.call(function)
     return await orm_rows.off_loop(function) if queries else function()
+
+
+async def callers_schema() -> str | None:
+    """Return the schema of django-tenants in which the caller's queries execute."""
+    return await on_callers_thread(tenants.active_schema, queries=True) if tenants.library() else None

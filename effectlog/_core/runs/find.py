@@ -15,14 +15,17 @@ from effectlog._base.inputs import stray_character, visible
 from effectlog._base.model import RUN_ID, RunRecord, RunState, RunSummary, error_path
 from effectlog._base.printable import shell_word, shown
 from effectlog._base.validation import is_storable
+from effectlog._core import carried
 from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.task import Task, spec_of
+from effectlog._core.runs.callers_thread import callers_schema
 from effectlog._core.runs.purged import key_of_task
 from effectlog._core.runs.records import run_record, run_summary
 from effectlog._core.runs.send import not_found
 from effectlog._core.runs.service import RunService
 from effectlog._core.worker.worker_status import order_of
 from effectlog.clock import SystemClock, utc
+from effectlog.codec import tenants
 from effectlog.errors import ConfigurationError, RunNotFound
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredRun, StoredSummary
@@ -73,6 +76,11 @@ async def run_id_by_key(log: RunService, tasks: Sequence[str], key: str) -> str:
         scopes = {f"task:{task}" for task in tasks}
         own = [run_id for run_id in found if (await log.stored(run_id)).scope in scopes]
         found = own or found
+    if tenants.is_tenant(own_schema := await callers_schema()):
+        values = carried.decoded((await log.stored(found[0])).carried, log.codec)
+        if any(tenants.is_tenant(one) and one != own_schema for one in values.get(carried.SCHEMA, ())):
+            problem = f"the run of {tasks[0]} with the run key {key!r} belongs to another tenant"
+            raise RunNotFound(problem, task=tasks[0], idempotency_key=key)
     return found[0]
 
 
