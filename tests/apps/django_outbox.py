@@ -12,6 +12,7 @@ import subprocess
 import sys
 import time
 import warnings
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, nullcontext, suppress
 from datetime import datetime
 from email import message_from_bytes
@@ -48,6 +49,7 @@ from effectlog import (
     JsonCodec,
     Retry,
     RunNotFound,
+    current_attempt,
     durable_task,
     effect,
 )
@@ -831,3 +833,17 @@ class TestInEachStore:
         with log.worker():
             until(lambda: states() == ["succeeded", "failed", "held"])
         assert log.list_runs()[-1].task == "mails"
+
+
+def test_the_mail_of_a_job_whose_future_is_never_read_outlasts_an_outage_and_a_retry(log, server):
+    @durable_task(name="greets_in_a_pool")
+    def greet():
+        with ThreadPoolExecutor(2) as pool:
+            for to in "busy@example.com", "ann@example.com", "ann@example.com":
+                pool.submit(send_mail, "Hello", f"Attempt {current_attempt().number}", SHOP, [to])
+        if current_attempt().number == 1:
+            raise OSError("the database is away")
+
+    log.run(greet)
+    assert work() == ["succeeded"] * 4
+    assert sorted(server.recipients) == ["ann@example.com", "ann@example.com", "busy@example.com"]
