@@ -79,7 +79,7 @@ def test_changed_arguments_conflict_unless_a_new_parameter_has_its_default(
     with pytest.raises(EffectConflict) as caught:
         action_for(row(state, fingerprints=stored), call(given, defaults))
     assert sorted(caught.value.parameters) == differs
-    assert "send the first call twice: finish those by hand" in str(caught.value)
+    assert "it must still return the old key for the first call" in str(caught.value)
     assert caught.value.effect_key == "charge:7"
 
 

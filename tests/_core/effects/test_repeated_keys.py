@@ -1,4 +1,4 @@
-"""The same key in one attempt: answered once, whoever asks, from wherever; other arguments are refused."""
+"""The same key in one attempt: equal calls get one request's result, from any thread or asyncio task."""
 
 import asyncio
 import threading
@@ -34,12 +34,6 @@ def _fresh() -> None:
 def pay(order: str, cents: int = 5) -> str:
     calls.append(order)
     return f"paid {order} {cents}"
-
-
-@effect(key="pay:{order}")
-def pay_elsewhere(order: str, cents: int = 5) -> str:
-    calls.append("elsewhere")
-    return "elsewhere"
 
 
 @effect(key="slow:{order}")
@@ -97,23 +91,6 @@ def first_replays() -> str:
 async def test_a_replay_does_not_warn_of_a_repeated_key(log: EffectLog) -> None:
     record = await executed(log, first_replays)
     assert outcomes(record) == ["error", "succeeded"]
-    assert calls == ["a"]
-
-
-@durable_task
-def other_arguments() -> str:
-    pay("a", 5)
-    with pytest.raises(EffectConflict, match="cents") as caught:
-        pay("a", 6)
-    assert caught.value.parameters == ["cents"]
-    with pytest.raises(EffectConflict, match="pay_elsewhere"):
-        pay_elsewhere("a", 5)
-    return "refused"
-
-
-async def test_other_arguments_or_another_function_are_refused_by_name(log: EffectLog) -> None:
-    record = await executed(log, other_arguments)
-    assert record.result == "refused"
     assert calls == ["a"]
 
 

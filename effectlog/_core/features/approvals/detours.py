@@ -15,6 +15,8 @@ from effectlog.store.rules.approvals import RESEND, SHOWN
 
 RETURN = "run:return"
 """The key of the question about a return."""
+WRITES = "run:writes:"
+"""Followed by an effect's name, the key of the question about its writes into arguments."""
 TO_AVOID = "To avoid this question: "
 _MOST_NAMED = 3
 _MOST_LISTED = 20
@@ -97,6 +99,21 @@ def about_return(unsent: Sequence[str], applied: Applied) -> Detour:
         f"{TO_AVOID}Don't return early, as by 'if order.paid: return'. A replay sends nothing.",
     )
     return Detour(named([*unsent, *(what for what, _ in applied)]), text)
+
+
+def about_writes(effect: str, arguments: Sequence[str]) -> Detour:
+    """The text names no key, so that ``--all-alike`` finds the same question in other runs."""
+    missed = f"what effect {effect} wrote into its argument {', '.join(map(repr, arguments))}"
+    text = _text(
+        f"This attempt would go on without {missed}, because a replay doesn't execute the function.",
+        (),
+        "Approve: the task goes on without those writes, for the rest of this run. Nothing is sent again. "
+        "If the task needs a written value, first deploy code that takes it from the result or reads it anew.",
+        "Reject: the run fails, and nothing is undone. Finish it by hand.",
+        f"{TO_AVOID}Return the new value, and assign it in the task. If the task doesn't need it, change a "
+        "copy inside the effect. If concurrent code changes the argument, pass the effect a copy.",
+    )
+    return Detour(missed, text)
 
 
 # --- The question about replayed errors ---------------------------------------------------------------------

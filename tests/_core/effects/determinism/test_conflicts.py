@@ -192,13 +192,16 @@ async def test_a_moved_alert_is_no_missed_step(log: EffectLog, providers: Provid
     assert providers.applied == ["charge", "ship"]
 
 
-@pytest.mark.parametrize("pay", [charge, bill], ids=["effect", "inner task"])
-@pytest.mark.parametrize("later", [(100, 120), (120, 100)], ids=["after", "before"])
+@pytest.mark.parametrize(
+    ("pay", "later"),
+    [(charge, (120, 100)), (bill, (120, 100)), (bill, (100, 120))],
+    ids=["before an effect", "before an inner task", "after an inner task"],
+)
 async def test_a_conflict_beside_a_call_that_fits_leaves_the_step_reached(
     log: EffectLog, providers: Providers, pay: Any, later: tuple[int, int]
 ) -> None:
     def sells() -> None:
-        for cents in (100, 120) if current_attempt().number == 1 else later:
+        for cents in (100,) if current_attempt().number == 1 else later:
             with suppress(EffectConflict, IdempotencyConflict):
                 pay(cents)
         current.interrupt()

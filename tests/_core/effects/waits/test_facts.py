@@ -6,7 +6,6 @@ import itertools
 from pathlib import Path
 
 import pytest
-from support.allowed_warnings import allows
 
 from effectlog import (
     ConfigurationError,
@@ -63,7 +62,6 @@ async def test_a_fact_is_recorded_before_what_follows_from_it(log: EffectLog) ->
     assert record.marks[0].at <= record.effects[0].started_at
 
 
-@allows("wait-key-reused")
 async def test_an_async_repeated_keyless_or_in_effect_fact_is_refused(tmp_path: Path) -> None:
     async def asks() -> int:
         return 1

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.allowed_warnings import allows
 from support.polling import eventually
 
 from effectlog import (
@@ -305,7 +304,6 @@ async def refuses(what: str) -> None:
         ("eleven years", "more than ten years"),
     ],
 )
-@allows("wait-key-reused")
 async def test_an_invalid_sleep_is_refused_with_advice(tmp_path: Path, what: str, says: str) -> None:
     async with EffectLog(tmp_path / "runs.db") as log:
         with pytest.raises((RunFailed, ConfigurationError), match=says):
