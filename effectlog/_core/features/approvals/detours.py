@@ -108,7 +108,7 @@ def about_writes(effect: str, arguments: Sequence[str]) -> Detour:
         f"This attempt would go on without {missed}, because a replay doesn't execute the function.",
         (),
         "Approve: the task goes on without those writes, for the rest of this run. Nothing is sent again. "
-        "If the task needs a written value, first deploy code that takes it from the result or reads it anew.",
+        "If the task needs a written value, first deploy code that takes it from the result or a new read.",
         "Reject: the run fails, and nothing is undone. Finish it by hand.",
         f"{TO_AVOID}Return the new value, and assign it in the task. If the task doesn't need it, change a "
         "copy inside the effect. If concurrent code changes the argument, pass the effect a copy.",
