@@ -179,6 +179,8 @@ class IdempotencyConflict(EffectLogError):
 class EffectConflict(EffectLogError):
     """An effect key was reused with different arguments or by a different function.
 
+    If one attempt makes both calls, the run fails without an undo, and the task can't catch the error.
+
     Add the missing value to the key, and retry the run. The recorded call keeps its record if the effect is a
     module-level function without ``ignore=``, whose key is a template over plain arguments. Otherwise change
     the key only for new runs, and cancel the affected run or finish it by hand.

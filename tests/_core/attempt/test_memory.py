@@ -152,7 +152,7 @@ TASKS = {name: tasks_with(name) for name in EFFECTS}
 
 @pytest.mark.parametrize("kind", [0, 1], ids=["async", "sync"])
 @pytest.mark.parametrize("name", EFFECTS)
-@allows("changed-argument", "unstored-result")
+@allows("unstored-result")
 async def test_an_effect_ended_it(log: EffectLog, name: str, kind: int) -> None:
     task = TASKS[name][kind]
     async with serving(log):

@@ -4,12 +4,13 @@ It prints each request with its operation id, each warning's code, and how the c
 """
 
 import asyncio
+import contextlib
 import enum
 import os
 import sys
 import warnings
 
-from effectlog import Destination, EffectLog, RunHeld, durable_task, effect, operation_id
+from effectlog import Destination, EffectLog, RunHeld, durable_task, effect, fact, operation_id
 
 store, name, *words = sys.argv[1:]
 given = dict(word.split("=") for word in words)
@@ -100,6 +101,39 @@ def conflict() -> None:
     ship()
 
 
+@effect(key="mail:{to}" if "cured" in given else "mail", **USUAL)
+def notify(to: str) -> None:
+    request(to)
+
+
+@task
+def reused_key() -> None:
+    for to in ("ann", "bob"):
+        with contextlib.suppress(Exception):
+            notify(to)
+    ship()
+
+
+@task
+def reused_fact() -> None:
+    for number, to in enumerate(("ann", "bob")):
+        with contextlib.suppress(Exception):
+            asyncio.run(mail(fact(f"to {to}" if number and "cured" in given else "to", to.lower)))
+    ship()
+
+
+@effect(key="fill", **USUAL)
+def fill(order: dict[str, str]) -> None:
+    request("card")
+    order["state"] = "paid"
+
+
+@task
+def written() -> None:
+    fill({})
+    ship()
+
+
 @task
 def fail_over() -> None:
     try:
@@ -118,6 +152,8 @@ async def mails() -> None:
 
 warnings.showwarning = lambda message, *_: print(str(message).split()[-1])
 with EffectLog(store) as log:
+    for run in log.sync.list_runs(state="failed") if "cured" in given else ():
+        log.sync.get_run(run.id).retry()
     try:
         if asyncio.iscoroutine(call := globals()[name]()):
             asyncio.run(call)

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.released_builds import EIGHTH, FIRST, environment_of
+from support.released_builds import EIGHTH, FIRST, LATEST, environment_of
 
 SHOP = Path(__file__).with_name("begun_runs.py")
 CASES = {
@@ -38,6 +38,22 @@ CASES = {
         "today fail_over answer=reject": "held",
         "today fail_over": "ship done",
     },
+    "a reused key, whose error the task has caught": {
+        "0.7 reused_key ship=kill": "ann ship",
+        "today reused_key": "EffectConflict",
+        "today reused_key cured=1 answer=approve": "held",
+        "today reused_key cured=1": "bob ship done",
+    },
+    "a fact's reused key, whose error the task has caught": {
+        "0.7 reused_fact ship=kill": "ann [wait-key-reused] ship",
+        "today reused_fact": "ConfigurationError",
+        "today reused_fact cured=1 answer=approve": "held",
+        "today reused_fact cured=1": "bob ship done",
+    },
+    "a write into an argument, of which 0.7 has no note": {
+        "0.7 written ship=kill": "card [changed-argument] ship",
+        "today written": "ship done",
+    },
     "two doubts": {
         "0.6 mails ann=lost bob=lost": "ann bob LostAnswer",
         "today mails ann=lost bob=lost": "bob ann LostAnswer",
@@ -57,7 +73,7 @@ def test_the_run_goes_on_with_the_same_operation_ids(not_yet_made: str, case: st
         done = subprocess.run(
             [sys.executable, SHOP, not_yet_made, *arguments],
             cwd=tmp_path,
-            env=environment_of(EIGHTH) if build == "0.6" else os.environ,
+            env=os.environ if build == "today" else environment_of({"0.6": EIGHTH, "0.7": LATEST}[build]),
             capture_output=True,
             text=True,
             check=False,

@@ -56,6 +56,7 @@ UNDER_DEFAULTS = {
     app.groups_failures: ("grouped-failed", "grouped-retried"),
     app.goes_astray: ("astray-waiting",),
     app.stops_tracking: ("untracked-waiting",),
+    app.has_its_argument_written: ("written-waiting", "written-held"),
     app.bills: ("chosen-failed",),
 }
 """The last word of an order is the state in which it is left. A retried run has failed before."""

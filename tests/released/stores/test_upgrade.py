@@ -103,6 +103,7 @@ ENDS = {
     **dict.fromkeys(("counted-held", "counted-runs-held", "grouped-failed", "grouped-retried"), "'all sent'"),
     "astray-waiting": "'ch_astray-waiting/new'",
     "untracked-waiting": "'ch_untracked-waiting'",
+    **dict.fromkeys(("written-waiting", "written-held"), "'filled'"),
     "logins-failed": "'paid logins-failed'",
     "bare-waiting": "'ch_bare-waiting'",
     **{f"{kind}-held": f"'wired {kind}-held'" for kind in ("over", "careful", "warned")},
