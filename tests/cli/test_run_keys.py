@@ -36,6 +36,12 @@ def held(terminal, task, *args) -> str:
     return raised.value.run_id
 
 
+def test_enqueue_refuses_a_key_that_a_script_has_built_from_none(terminal):
+    done = terminal.inside("enqueue", "shop_app:greet", '[{"name": "Ann"}]', "--key", "order:None")
+    assert (done.code != 0, "has the part None" in " ".join(done.err.split())) == (True, True)
+    assert terminal.inside("runs", "--json").json == []
+
+
 @pytest.mark.parametrize("store", ["sqlite", "postgres"])
 def test_a_doubt_is_shown_and_resolved_by_key(terminal, store, request):
     if store == "postgres":

@@ -54,10 +54,6 @@ def on_a_thread(order):
     (thread := threading.Thread(target=mail)).start()
     thread.join()
     return "done"
-
-@durable_task(key="outer", retry="caller")
-def without_id(_):
-    return false(None) or "done"
 """
 TESTS = """
 import unittest
@@ -153,7 +149,6 @@ def test_the_pages_filters_fail_each_test_with_a_mistake_and_no_other(tmp_path: 
         ("without_key", "no-key"),
         ("twice", "key-reused"),
         ("on_a_thread", "outside-task"),
-        ("without_id", "empty-key-field"),
     ],
 )
 def test_a_script_prints_the_warning_and_its_run_goes_the_same_way(
@@ -177,10 +172,10 @@ def test_a_script_whose_handler_drops_our_lines_prints_the_warning(tmp_path: Pat
     assert done.stderr.count("[no-key]") == 1
 
 
-def test_a_declaration_outside_a_run_raises_its_warning() -> None:
-    with pytest.raises(EffectLogWarning, match=r"\[stray-character\]$") as raised:
-        durable_task(name="filters.queue", queue="mail\u200b")(lambda: None)
-    assert pickle.loads(pickle.dumps(raised.value)).code == "stray-character"
+def test_a_call_outside_a_run_raises_its_warning(effect_log: EffectLog) -> None:
+    with pytest.raises(EffectLogWarning, match=r"\[unknown-task\]$") as raised:
+        effect_log.sync.list_runs(task="no such task")
+    assert pickle.loads(pickle.dumps(raised.value)).code == "unknown-task"
 
 
 @effect(key="pay", destination=Destination("tests/bank", key_field="Idempotency-Key"))
@@ -208,25 +203,15 @@ def test_the_matrix_lists_a_warning_once_and_leaves_it_to_later_code(effect_log:
 def pays_without_key2() -> None: ...
 
 
-@durable_task(key="{order}")
-def pays_twice(order: None) -> None:
+@durable_task
+def pays_twice() -> None:
     pays_without_key()
     pays_without_key2()
 
 
-@durable_task
-def lacks_an_id() -> None:
-    pays_twice(None)
-
-
-def test_the_matrix_keeps_effects_apart_and_leaves_a_refusal_to_later_code(effect_log: EffectLog) -> None:
-    report = crash_matrix(lacks_an_id, faults=())
-    assert [re.findall(r"\[(.*?)\]", one)[0] for one in report.warnings] == [
-        "empty-key-field",
-        *["no-key"] * 2,
-    ]
-    with pytest.raises(EffectLogWarning, match="empty-key-field"):
-        pays_twice(None)
+def test_the_matrix_keeps_the_warnings_of_two_effects_apart(effect_log: EffectLog) -> None:
+    report = crash_matrix(pays_twice, faults=())
+    assert [re.findall(r"\[(.*?)\]", one)[0] for one in report.warnings] == ["no-key"] * 2
 
 
 @effect(key="mail", in_doubt="hold")

@@ -15,7 +15,7 @@ from starlette.applications import Starlette
 from starlette.responses import JSONResponse
 from starlette.routing import Host, Mount, Route
 
-from effectlog import ConfigurationError
+from effectlog import ConfigurationError, EffectLog, durable_task
 from effectlog.web import IdempotencyKey, answer_errors
 
 PATHS = ("/payments", "/refunds", "/orders/{a}/{b}")
@@ -69,6 +69,20 @@ async def test_the_stored_form_never_changes(build) -> None:
         await key_of(build(returning("ann")), "A-42")
         == "A-42 effectlog:http:acc0fc66a32c94c3a5fe7241e3ccaa3e"
     )
+
+
+async def test_a_client_that_sends_none_as_its_key_gets_a_422() -> None:
+    @durable_task
+    async def pay() -> int:
+        return 7
+
+    async def endpoint(request: Request) -> JSONResponse:
+        return JSONResponse(await pay.once(await IdempotencyKey(scope=None)(request)))
+
+    answer_errors(app := Starlette(routes=[Route("/payments", endpoint, methods=["POST"])]))
+    async with EffectLog(":memory:") as log:
+        assert [(await send(app, key)).status_code for key in ("None", "A-42")] == [422, 200]
+        assert len(await log.list_runs()) == 1
 
 
 async def test_methods_routes_and_path_parameters_have_their_own_keys(build) -> None:

@@ -22,6 +22,7 @@ from effectlog._core.decorators.functions import short_name
 from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.spec import Annotation, TaskSpec
 from effectlog._core.decorators.stored_arguments import differing_parameters
+from effectlog._core.decorators.task import with_defaults
 from effectlog._core.engine.runtime import Runtime
 from effectlog._core.keys import KeyTemplate
 from effectlog._core.keys.earlier_templates import arguments_in, template_of
@@ -203,7 +204,6 @@ def _has_template(task: TaskSpec) -> bool:
 def _rendered(template: KeyTemplate | None, task: TaskSpec, arguments: Mapping[str, Any]) -> str:
     """Return the template's key for a call, or "" if it gives none."""
     assert template is not None  # noqa: S101 - the callers have checked that
-    defaults = {name: one.default for name, one in task.signature.parameters.items() if name not in arguments}
     with suppress(KeyTemplateError):
-        return template.unchecked({**defaults, **arguments})
+        return template.render(with_defaults(task, arguments), (), {})
     return ""

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from effectlog import ConfigurationError, EffectLog, EffectLogWarning, KeyTemplateError, durable_task, effect
+from effectlog import ConfigurationError, EffectLog, KeyTemplateError, durable_task, effect
 
 pytestmark = pytest.mark.usefixtures("own_schedules")
 
@@ -71,7 +71,6 @@ async def test_the_options_in_other_places_point_to_the_task() -> None:
 
 
 @pytest.mark.parametrize("queue", ["mail\n", " ", " mail", "mail\xa0"])
-def test_a_queue_with_stray_whitespace_warns_at_the_declaration(queue: str) -> None:
-    with pytest.warns(EffectLogWarning, match="its queue .* remove it") as caught:
-        task = durable_task(name=f"stray queue {queue!r}", queue=queue)(lambda: None)
-    assert (task.spec.queue, [one.filename for one in caught]) == (queue, [__file__])
+def test_a_queue_with_stray_whitespace_is_refused_at_the_declaration(queue: str) -> None:
+    with pytest.raises(ConfigurationError, match=r"its queue .*U\+00.* Remove that character"):
+        durable_task(name=f"stray queue {queue!r}", queue=queue)(lambda: None)

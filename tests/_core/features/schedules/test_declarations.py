@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from effectlog import ConfigurationError, EffectLogWarning, durable_task
+from effectlog import ConfigurationError, durable_task
 
 REFUSED: dict[str, tuple[dict[str, Any], str]] = {
     "no cron": ({"every": "nightly"}, "five fields"),
@@ -63,14 +63,14 @@ def declared(every: str, timezone: str | None = None) -> Any:
     ("every", "timezone", "words"),
     [
         ("*/90 * * * *", None, r"every hour, not every 90 minutes.*timedelta\(minutes=90\)"),
-        ("0 */36 * * *", None, "every day, not every 36 hours"),
+        ("0 */36 * * *", None, "every day, not every 36 hours.*write /24 for /36"),
+        ("0 9 * * *", " mst", "no summer time.*America/Denver"),
         ("0 9 * * *", "EST", "no summer time.*America/New_York"),
     ],
 )
-def test_one_that_runs_at_other_times_than_it_seems_is_warned_of(every, timezone, words) -> None:
-    with pytest.warns(EffectLogWarning, match=words) as warned:
+def test_one_that_runs_at_other_times_than_it_seems_is_refused(every, timezone, words) -> None:
+    with pytest.raises(ConfigurationError, match=words):
         declared(every, timezone)
-    assert [warning.filename for warning in warned] == [__file__]
 
 
 @pytest.mark.parametrize(
