@@ -31,7 +31,8 @@ def send_receipt(order: str, to: str) -> None:
     message.set_content("Thank you.")
     with smtplib.SMTP(HOST, PORT, local_hostname="localhost", timeout=60) as server:
         # A real server needs starttls() and login() here.
-        server.send_message(stamp(message))  # Puts the operation id into the Message-ID.
+        # stamp() puts the operation id into the Message-ID. Only a sole recipient's refusal raises.
+        server.send_message(stamp(message), to_addrs=[to])
 
 
 def send_receipts(addresses: dict[str, str]) -> None:

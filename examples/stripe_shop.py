@@ -67,7 +67,7 @@ def send_mail(kind: str, to: str, reference: str, number: int) -> None:
     message["Subject"] = f"{kind} for {quote(reference)}"  # An id from a URL may have a line break.
     message.set_content(TEXTS[kind])
     with smtplib.SMTP("127.0.0.1", SMTP_PORT, timeout=60) as server:
-        server.send_message(message)
+        server.send_message(message, to_addrs=[to])  # Only a sole recipient's refusal raises.
 
 
 def mail(kind: str, to: str, reference: str, number: int = 1) -> None:

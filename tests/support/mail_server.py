@@ -24,10 +24,18 @@ class Inboxes:
         self.first = first
         self.tries: Counter[str] = Counter()
         self.mails: dict[str, list[EmailMessage]] = defaultdict(list)
+        self.refusals: dict[str, list[str]] = defaultdict(list)
+        """The answers to an address's next RCPT commands. Once they are used up, it is accepted."""
 
     def counts(self, address: str) -> tuple[int, int]:
         """Return how many mails the server was offered, and how many it has delivered."""
         return self.tries[address], len(self.mails[address])
+
+    async def handle_RCPT(self, _server: Any, _session: Any, envelope: Any, to: str, _options: Any) -> str:
+        if self.refusals[to]:
+            return self.refusals[to].pop(0)
+        envelope.rcpt_tos.append(to)
+        return OK
 
     async def handle_DATA(self, server: Any, _session: Any, envelope: Any) -> str:
         (to,) = envelope.rcpt_tos
