@@ -5,7 +5,7 @@ There are two hierarchies, so that ``except Exception`` in user code cannot swal
     Exception
       EffectLogError              something went wrong; the message says what to do next
         ConfigurationError          a declaration or a setting is not usable (raised early)
-          KeyTemplateError            an effect's key can't be built from the call
+          KeyTemplateError            a key can't be built from the call, or lacks its id
         StoreError                  the store can't be opened, read or written
           StoreRefused                the store is unsuitable and was not opened
           StoreClosed                 used after close, or after a fork
@@ -75,7 +75,7 @@ class ConfigurationError(EffectLogError):
 
 
 class KeyTemplateError(ConfigurationError):
-    """An effect key or a concurrency key can't be built. The message names the function and the field.
+    """A key can't be built, or a new run's key lacks its id. The message names the function and the field.
 
     If a key function raised, this error also has that exception's type, so ``except KeyError`` still works.
     """
