@@ -1,4 +1,4 @@
-"""Danger: a task's write to a scoped session is lost, or the warning disturbs a correct program."""
+"""Danger: a task's write to a scoped session is lost, or the check disturbs a correct program."""
 
 from __future__ import annotations
 
@@ -7,20 +7,31 @@ import gc
 import os
 import subprocess
 import sys
+import threading
 import uuid
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
+from flask import Flask
+from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import create_engine, select, text, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.ext.horizontal_shard import ShardedSession
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session
 
-from effectlog import EffectLog, EffectLogWarning, current_transaction, durable_task, effect
+from effectlog import (
+    ConfigurationError,
+    EffectLog,
+    EffectLogWarning,
+    RunFailed,
+    current_transaction,
+    durable_task,
+    effect,
+)
 
 
 class Base(DeclarativeBase): ...
@@ -66,6 +77,10 @@ def warned(recwarn: pytest.WarningsRecorder) -> list[bool]:
     return [one.filename == __file__ and "uncommitted changes" in str(one.message) for one in ours]
 
 
+def fails() -> Any:
+    return pytest.raises((ConfigurationError, RunFailed), match=r"uncommitted changes.*out of the effect")
+
+
 def pay(db: Any) -> None:
     db.get(Order, 1).state = "paid"
 
@@ -94,15 +109,129 @@ LOST: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("how", LOST)
-def test_an_uncommitted_change_warns(db: Any, recwarn: pytest.WarningsRecorder, how: str) -> None:
-    call(LOST[how], db)
-    assert warned(recwarn) == [True]
+def test_an_uncommitted_change_fails_the_run(db: Any, recwarn: pytest.WarningsRecorder, how: str) -> None:
+    with fails():
+        call(LOST[how], db)
+    assert warned(recwarn) == []
 
 
-def test_it_warns_once_if_around_discards_the_change(db: Any, recwarn: pytest.WarningsRecorder) -> None:
-    call(flush, db, times=2, around=lambda: closing(db))
+def test_so_does_one_in_a_session_that_is_scoped_by_the_threads_id(db: Any) -> None:
+    with fails():
+        call(pay, scoped_session(db.session_factory, threading.get_ident))
+
+
+def test_so_does_one_in_any_session_that_around_discards(db: Any) -> None:
+    session = db.session_factory()
+    with fails():
+        call(flush, session, around=lambda: closing(session))
+
+
+def test_a_session_that_the_caller_hands_over_and_commits_only_warns_once(
+    db: Any, recwarn: pytest.WarningsRecorder
+) -> None:
+    call(pay, db(), times=2)
     db.commit()
-    assert (warned(recwarn), db.get(Order, 1).state) == ([True], "new")
+    assert (warned(recwarn), db.get(Order, 1).state) == ([True], "paid")
+
+
+async def test_an_async_task_shares_its_callers_thread_and_so_its_session(log: EffectLog, db: Any) -> None:
+    @durable_task(name=uuid.uuid4().hex)
+    async def task() -> None:
+        pay(db)
+
+    with pytest.warns(EffectLogWarning, match="uncommitted changes"):
+        await log.run(task)
+    db.commit()
+    assert db.get(Order, 1).state == "paid"
+
+
+def test_the_run_is_not_undone_and_finishes_once_the_write_has_left_the_effect(db: Any) -> None:
+    sent, writes_in = [], "effect"
+
+    @effect(key="refund", name=uuid.uuid4().hex, in_doubt="hold")
+    def refund() -> None:
+        sent.append("refund")
+
+    @effect(key="charge", name=uuid.uuid4().hex, in_doubt="hold", undo=refund)
+    def charge() -> None:
+        sent.append("charge")
+        if writes_in == "effect":
+            pay(db)
+
+    @durable_task(key="order", name=uuid.uuid4().hex, on_failure="undo")
+    def task() -> None:
+        charge()
+        if writes_in == "task":
+            pay(db)
+            db.commit()
+
+    with EffectLog(":memory:") as log:
+        with fails():
+            task()
+        (run,) = log.sync.list_runs()
+        writes_in = "task"
+        log.sync.get_run(run.id).retry()
+        task()
+        assert [one.state for one in log.sync.list_runs()] == ["succeeded"]
+    assert (sent, db.get(Order, 1).state) == (["charge"], "paid")
+
+
+def test_a_senders_run_does_not_end_with_its_effects_record(db: Any) -> None:
+    @durable_task(key="order", name=uuid.uuid4().hex)
+    @effect(key="charge", name=uuid.uuid4().hex, in_doubt="hold")
+    def charge() -> None:
+        pay(db)
+
+    with EffectLog(":memory:") as log:
+        with fails():
+            charge()
+        assert [one.state for one in log.sync.list_runs()] == ["failed"]
+
+
+@pytest.fixture
+def flask_db(db: Any) -> Iterator[tuple[Flask, Any]]:
+    app = Flask("shop")
+    app.config["SQLALCHEMY_DATABASE_URI"] = db.bind.url
+    extension = SQLAlchemy(app)
+    with app.app_context():
+        yield app, extension.session
+        extension.session.remove()
+        extension.engine.dispose()
+
+
+def test_a_view_repeats_a_senders_call_and_saves_what_the_sender_had_left(flask_db: Any) -> None:
+    (app, session), sent = flask_db, []
+
+    @durable_task(key="order", name=uuid.uuid4().hex, retry="caller")
+    @effect(key="charge", name=uuid.uuid4().hex, in_doubt="hold")
+    def charge() -> str:
+        sent.append("charge")
+        pay(session)
+        return "paid"
+
+    with EffectLog(":memory:", around=app.app_context):
+        with fails():
+            charge()
+        session.get(Order, 1).state = charge()
+    session.commit()
+    assert (sent, session.get(Order, 1).state) == (["charge"], "paid")
+
+
+@pytest.mark.parametrize("how", ["reads", "commits and reads", "rolls back and reads"])
+def test_a_correct_task_in_flasks_context_is_quiet(
+    flask_db: Any, recwarn: pytest.WarningsRecorder, how: str
+) -> None:
+    app, session = flask_db
+    call(CORRECT[how], session, around=app.app_context)
+    assert warned(recwarn) == []
+
+
+def test_without_a_context_of_its_own_a_task_has_the_session_that_the_view_commits(flask_db: Any) -> None:
+    _, session = flask_db
+    with pytest.warns(EffectLogWarning, match="uncommitted changes"):
+        call(pay, session)
+    session.commit()
+    assert session.get(Order, 1).state == "paid"
 
 
 def skip_a_duplicate(db: Any) -> None:
@@ -200,9 +329,9 @@ def test_a_transactional_effect_is_quiet(db: Any, recwarn: pytest.WarningsRecord
     assert (warned(recwarn), db.get(Order, 1).state) == ([], "paid")
 
 
-@pytest.mark.parametrize(("end", "warns"), [("connection", 1), ("flush", 1), ("commit", 0)])
-async def test_an_async_session_warns_unless_it_commits(
-    log: EffectLog, db: Any, recwarn: pytest.WarningsRecorder, end: str, warns: int
+@pytest.mark.parametrize("end", ["connection", "flush", "commit"])
+async def test_an_async_session_fails_the_run_unless_it_commits(
+    log: EffectLog, db: Any, recwarn: pytest.WarningsRecorder, end: str
 ) -> None:
     engine = create_async_engine(db.bind.url.set(drivername="sqlite+aiosqlite"))
     scoped: Any = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
@@ -212,11 +341,12 @@ async def test_an_async_session_warns_unless_it_commits(
         (await scoped.get(Order, 1)).state = "paid"
         await getattr(scoped, end)()
 
-    await log.run(task)
+    with nullcontext() if end == "commit" else fails():
+        await log.run(task)
     for session in scoped.registry.registry.values():
         await session.close()
     await engine.dispose()
-    assert warned(recwarn) == [True] * warns
+    assert warned(recwarn) == []
 
 
 LATE_IMPORT = """
