@@ -141,10 +141,10 @@ class Admitted(Base):
             order.pay("visa")
         assert (SENT, order.email) == ([("visa", "unsaved")], "unsaved")
 
-    def test_a_method_that_queries_and_sets_a_field_warns_of_both(self):
+    def test_a_method_that_sets_a_field_warns(self):
         with transaction.atomic():
             Payable.objects.get(pk=self.order.pk).pay_and_assign()
-        self.assert_warned("queries the database", "set self.charge_id")
+        self.assert_warned("set self.charge_id")
 
     def test_an_async_sender_sends_once(self):
         @self.sender
@@ -156,22 +156,9 @@ class Admitted(Base):
             async_to_sync(charge)(1)
         assert SENT == [1]
 
-    def test_a_query_warns_once_and_only_in_a_transaction(self):
-        reads = self.sender(lambda pk: Order.objects.count())
-        reads(1)
-        self.assert_warned()
+    def test_a_query_of_a_table_that_the_caller_has_not_written_is_quiet(self):
         with transaction.atomic():
-            assert reads(2) == reads(3)
-        self.assert_warned("queries the database")
-
-    def test_an_async_query_warns(self):
-        @self.sender
-        async def reads(pk):
-            return await Order.objects.acount()
-
-        with transaction.atomic():
-            async_to_sync(reads)(1)
-        self.assert_warned("queries the database")
+            assert self.sender(lambda pk: Order.objects.count())(1) == Order.objects.count()
 
     def test_a_stored_row_is_refused(self):
         self.refused("values instead of rows", lambda: self.sender()(self.order))
@@ -206,14 +193,13 @@ class OtherFile(Admitted, unittest.TestCase):
 
 
 class Postgres(Admitted, unittest.TestCase):
-    def test_after_a_write_only_once_warns(self):
-        charge = self.sender()
-        with transaction.atomic():
+    def test_after_a_write_only_a_query_of_that_table_is_stopped(self):
+        charge = self.sender(lambda pk: SENT.append(pk) if pk == 1 else Order.objects.count())
+        with self.assertRaisesRegex(ConfigurationError, "queries the table"), transaction.atomic():
             self.order.save()
             charge(1)
-            self.assert_warned()
-            charge.once("order:2", 2)
-        self.assert_warned("has written")
+            charge(2)
+        assert SENT == [1]
 
     def test_clicks_that_race_for_the_row_charge_once(self):
         charge = self.sender()
@@ -228,11 +214,10 @@ class Postgres(Admitted, unittest.TestCase):
     def test_a_wait_for_the_callers_lock_raises_and_leaves_no_doubt(self):
         saves = self.sender(lambda pk: SENT.append(pk) or self.order.save())
         with self.assertRaisesRegex(ConfigurationError, "waits for a lock"), transaction.atomic():
-            self.order.save()
+            Order.objects.select_for_update().get(pk=self.order.pk)
             saves(1)
         saves(1)
-        assert (SENT, get_log().sync.list_doubts()) == ([1], [])
-        self.assert_warned("queries the database")
+        assert (SENT, get_log().sync.list_doubts(effect=self.id())) == ([1], [])
 
 
 class InATest(Admitted, test.TestCase): ...

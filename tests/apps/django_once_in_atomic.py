@@ -18,7 +18,6 @@ from shop.models import Order
 
 from effectlog import (
     ConfigurationError,
-    EffectLogWarning,
     Retry,
     RunFailed,
     StoreError,
@@ -29,6 +28,8 @@ from effectlog import (
 from effectlog.django import enqueue, get_log
 
 ONE_TRY = Retry(max_attempts=1)
+LOCKED = "waits for a lock"
+WRITTEN = "queries the table shop_order"
 CURES = r".*effectlog\.django\.enqueue.*non_atomic_requests"
 
 
@@ -91,8 +92,11 @@ class Base(unittest.TestCase):
         self.warned = self.enterContext(warnings.catch_warnings(record=True, action="always"))
 
     def refused(self, problem, call):
+        """Make the call in a transaction that has written the order, or on PostgreSQL has only locked it."""
         with self.assertRaisesRegex(ConfigurationError, problem + CURES), transaction.atomic():
-            self.order.save()
+            Order.objects.select_for_update().get(pk=self.order.pk)
+            if problem != LOCKED or connection.vendor == "sqlite":
+                self.order.save()
             call()
 
     def record(self):
@@ -123,34 +127,30 @@ class SharedFile(Base):
 
 
 class OtherFile(Base):
-    def test_an_unrelated_write_works_and_warns_once(self):
-        with transaction.atomic():
-            assert Order.objects.count() == count.once("after a read")
-            assert self.warned == []
-            self.order.save()
-            assert count.once("after a write") == count.once("again") == Order.objects.count()
-        (one,) = self.warned
-        assert (one.category, one.filename) == (EffectLogWarning, __file__)
-        self.assertRegex(str(one.message), CURES)  # noqa: PT009
-
     def test_a_saved_row_raises_and_spares_the_key(self):
-        self.refused("waits for .*lock", lambda: pay.once(self.key, self.order.pk))
+        self.refused(WRITTEN, lambda: pay.once(self.key, self.order.pk))
         assert pay.once(self.key, self.order.pk) == self.order.pk
         assert [one.outcome for one in self.record().attempts] == ["released", "succeeded"]
 
+    def test_a_wait_for_the_callers_lock_raises_and_spares_the_key(self):
+        with self.assertRaisesRegex(ConfigurationError, "waits for .*lock" + CURES), transaction.atomic():
+            Order.objects.select_for_update().get(pk=self.order.pk)
+            pay.once(self.key, self.order.pk)
+        assert pay.once(self.key, self.order.pk) == self.order.pk
+
     def test_a_created_row_raises_and_spares_the_key(self):
-        with transaction.atomic(), self.assertRaisesRegex(ConfigurationError, "misses a row" + CURES):
+        with transaction.atomic(), self.assertRaisesRegex(ConfigurationError, WRITTEN + CURES):
             pay.once(self.key, Order.objects.create(cents=1).pk)
         created = Order.objects.latest("pk").pk
         assert pay.once(self.key, created) == created
 
     def test_a_row_that_is_missing_for_all_fails_the_run(self):
         with transaction.atomic(), self.assertRaisesRegex(RunFailed, "DoesNotExist"):
-            Order.objects.create(cents=1)
+            Order.objects.select_for_update().get(pk=self.order.pk)
             pay.once(self.key, 0)
 
-    def test_a_task_that_waits_for_its_own_lock_fails_with_the_cure(self):
-        with self.assertRaisesRegex(RunFailed, "waits for .*lock" + CURES):
+    def test_a_task_whose_call_misses_its_own_write_fails_with_the_cure(self):
+        with self.assertRaisesRegex(RunFailed, WRITTEN + CURES):
             pay.once(self.key, self.order.pk, "by_once_in_atomic")
         by_once(self.order.pk)
 
@@ -158,24 +158,26 @@ class OtherFile(Base):
 class Postgres(OtherFile):
     def test_wherever_the_attempt_waits_no_doubt_and_no_failure_is_left(self):
         for how in "mark_in_effect", "mark_in_transaction", "by_once":
-            self.refused("waits for a lock", lambda how=how: pay.once(how, self.order.pk, how))
+            self.refused(LOCKED, lambda how=how: pay.once(how, self.order.pk, how))
             assert pay.once(how, self.order.pk, how) == self.order.pk
         assert self.log.list_doubts() == []
 
     def test_log_run_of_an_async_task(self):
         keyed = pay_async.with_options(idempotency_key=self.key)
-        self.refused("waits for a lock", lambda: self.log.run(keyed, self.order.pk))
-        self.refused("waits for a lock", lambda: asyncio.run(pay_async.once(self.key, self.order.pk)))
+        self.refused(LOCKED, lambda: self.log.run(keyed, self.order.pk))
+        self.refused(LOCKED, lambda: asyncio.run(pay_async.once(self.key, self.order.pk)))
         self.log.run(keyed, self.order.pk)
-        self.refused("waits for a lock", lambda: async_to_sync(get_log().run)(pay, self.order.pk))
+        self.refused(LOCKED, lambda: async_to_sync(get_log().run)(pay, self.order.pk))
 
     def test_a_reference_to_a_created_row(self):
         connection.cursor().execute("CREATE TABLE lines (id bigint REFERENCES shop_order)")
-        self.refused("misses a row", lambda: pay.once(self.key, Order.objects.create(cents=1).pk, "refer_to"))
+        self.refused(
+            "refers to a row", lambda: pay.once(self.key, Order.objects.create(cents=1).pk, "refer_to")
+        )
 
     def test_another_request_that_waits_for_the_lock_is_no_reason(self):
         with ThreadPoolExecutor(1) as other, transaction.atomic():
-            self.order.save()
+            Order.objects.select_for_update().get(pk=self.order.pk)
             other.submit(lambda: mark(self.order.pk) or connection.close())
             assert pay.once(self.key, 1, "outlast_two_looks") == 1
 
@@ -193,7 +195,7 @@ class InAWorker(Base):
         enqueue(later.with_options(idempotency_key=self.key), self.order.pk)
         with self.log.worker(tasks=[later]):
             begun.wait()
-            self.refused("waits for a lock", lambda: locked.set() or later.once(self.key, self.order.pk))
+            self.refused(LOCKED, lambda: locked.set() or later.once(self.key, self.order.pk))
         assert self.record().state == "succeeded"
 
     def test_a_key_that_the_transaction_has_enqueued(self):

@@ -49,8 +49,8 @@ class Twice:
         self.check(2)
 
     def check(self, cents):
+        Order.objects.create(pk=1, cents=cents)
         with transaction.atomic():  # As under ATOMIC_REQUESTS.
-            Order.objects.create(pk=1, cents=cents)
             assert cents_of.once("order 1", 1) == cents
 
 

@@ -54,7 +54,7 @@ def build(folder: Path) -> Path:
     files = {"more_tasks": "more", "checks": "test_more", "keyed_tasks": "keyed", "plain_calls": "plain"}
     files |= {name: name for name in ("scenarios", "once_in_atomic", "own_tests", "backend_checks")}
     files |= {"charge_in_atomic": "charge_in_atomic", "pytest_order": "test_order"}
-    files["ten_minutes"] = "ten_minutes"
+    files |= {"ten_minutes": "ten_minutes", "written_tables": "written_tables"}
     for source, name in files.items():
         shutil.copy(HERE / f"django_{source}.py", folder / "shop" / f"{name}.py")
     return folder
