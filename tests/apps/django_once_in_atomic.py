@@ -49,6 +49,11 @@ def mark_in_transaction(pk):
     current_transaction().execute("UPDATE shop_order SET charge_id = 'paid' WHERE id = %s", [pk])
 
 
+@effect(key="read", transactional=True)
+def read_in_transaction(pk):
+    return Order.objects.get(pk=pk).cents
+
+
 @durable_task(retry=ONE_TRY)
 def pay(pk, how="mark"):
     globals()[how](pk)
@@ -166,8 +171,14 @@ class Postgres(OtherFile):
         keyed = pay_async.with_options(idempotency_key=self.key)
         self.refused(LOCKED, lambda: self.log.run(keyed, self.order.pk))
         self.refused(LOCKED, lambda: asyncio.run(pay_async.once(self.key, self.order.pk)))
+        self.refused(WRITTEN, lambda: self.log.run(keyed, self.order.pk))
         self.log.run(keyed, self.order.pk)
         self.refused(LOCKED, lambda: async_to_sync(get_log().run)(pay, self.order.pk))
+
+    def test_a_transactional_effects_query_leaves_no_doubt(self):
+        self.refused(WRITTEN, lambda: pay.once(self.key, self.order.pk, "read_in_transaction"))
+        assert self.log.list_doubts() == []
+        assert pay.once(self.key, self.order.pk, "read_in_transaction") == self.order.pk
 
     def test_a_reference_to_a_created_row(self):
         connection.cursor().execute("CREATE TABLE lines (id bigint REFERENCES shop_order)")

@@ -76,7 +76,7 @@ def test_it_never_waits_for_its_callers_write_lock_with_the_store_in_another_fil
 
 @pytest.mark.parametrize("database", ["postgres"])
 def test_it_never_waits_for_its_callers_rows(project: Project, database: str) -> None:
-    assert "Ran 11 tests" in project.run("-m", "shop.once_in_atomic", "Postgres", "InAWorker")
+    assert "Ran 12 tests" in project.run("-m", "shop.once_in_atomic", "Postgres", "InAWorker")
 
 
 @pytest.mark.parametrize("database", ["postgres"])
