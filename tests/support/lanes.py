@@ -48,7 +48,7 @@ NEEDED_IN = {
         agents benchmarks clients codec destinations django docs examples released system/queues system/typing
         telemetry testing/destinations ui web _compat _core/attempt/test_own_event_loop.py
         _core/attempt/test_swallowed_exceptions.py _core/client_errors _core/sending_keys
-        _core/decorators/test_wrapping.py
+        _core/decorators/test_sessions.py _core/decorators/test_wrapping.py
         _core/effects/beside/test_agent_tools.py _core/effects/doubt/test_exceptions.py
         _core/effects/doubt/test_missing_keys.py _core/effects/doubt/test_redirects.py
         _core/effects/doubt/test_server_errors.py _core/effects/doubt/test_webhooks.py
@@ -57,7 +57,7 @@ NEEDED_IN = {
         _core/features/approvals/test_changed_calls.py _core/features/approvals/test_open_questions.py
         _core/keys _core/runs/test_on_dead.py _core/runs/test_search.py _core/runs/within _core/telemetry
         _core/test_child_processes.py _core/effects/test_codec_outage.py system/test_ordinary_day.py
-        _core/checks/test_sessions.py _core/effects/test_written_arguments.py _core/runs/test_live_errors.py
+        _core/effects/test_written_arguments.py _core/runs/test_live_errors.py
         system/test_frozen_time.py system/patient _core/effects/determinism/test_everyday_jobs.py
         _core/effects/determinism/test_handlers.py _core/effects/determinism/test_real_clients.py
     """,

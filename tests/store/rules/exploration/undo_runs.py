@@ -113,7 +113,7 @@ class UndoRuns:
             StoredRun(row, child.args, 0.0, parent_id=RUN, attempts=attempts, effects=effects),
             task,
             lease=Lease(FakeOwner(), engine, float("inf")),
-            make_call=lambda attempt, call: perform(Call(attempt, call, in_time=True)),
+            make_call=lambda attempt, call: perform(Call(attempt, call)),
         )
         program = task.function()
         token, answer = place.set(attempt), None
