@@ -10,6 +10,7 @@ RELEASED = {
     "FAILED_WITH": "failed with",
     "WAS_CANCELLED": "was cancelled",
     "WAITS_FOR_DEPLOY": "the run waits up to an hour for a worker of another release",
+    "SKIPS_WRITES": "No call restarts it, because a replay would succeed without those changes",
     "NOT_UNDONE": "effect {key!r} of run {run_id} is not undone: ",
     "ABOUT_SIGNAL": "signal {key!r} ",
     "BY_LOOK_UP": "look-up",

@@ -199,7 +199,7 @@ def flask_db(db: Any) -> Iterator[tuple[Flask, Any]]:
         extension.engine.dispose()
 
 
-def test_a_view_repeats_a_senders_call_and_saves_what_the_sender_had_left(flask_db: Any) -> None:
+def test_only_a_retry_restarts_a_senders_run_and_the_view_then_saves_its_change(flask_db: Any) -> None:
     (app, session), sent = flask_db, []
 
     @durable_task(key="order", name=uuid.uuid4().hex, retry="caller")
@@ -209,9 +209,11 @@ def test_a_view_repeats_a_senders_call_and_saves_what_the_sender_had_left(flask_
         pay(session)
         return "paid"
 
-    with EffectLog(":memory:", around=app.app_context):
-        with fails():
-            charge()
+    with EffectLog(":memory:", around=app.app_context) as log:
+        for _ in "call", "a queue's repeat":
+            with pytest.raises(RunFailed, match=r"(?s)No call restarts it.*effectlog retry") as failed:
+                charge()
+        log.sync.get_run(failed.value.run_id).retry()
         session.get(Order, 1).state = charge()
     session.commit()
     assert (sent, session.get(Order, 1).state) == (["charge"], "paid")
