@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import Any
 from urllib.parse import urlsplit
 
+from effectlog._base.hiding import in_urls, swap
 from effectlog.codec.classes import BadValueError, Form, type_name
 
 
@@ -17,9 +18,10 @@ def is_credential(header: object) -> bool:
 
 
 def bare_url(url: object) -> str:
-    """Return the URL without its user, password, query and fragment."""
+    """Return the URL without its user, password, query and fragment, or a chat service's token."""
     parts = urlsplit(str(url or ""))
-    return parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="").geturl()
+    bare = parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="").geturl()
+    return swap(bare, in_urls(bare))
 
 
 def bare_request(library: str, method: str, url: str) -> Any:

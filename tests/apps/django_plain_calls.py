@@ -248,6 +248,10 @@ class Locale(SimpleTestCase):
                 assert durable_local_times() == local_times()
         with translation.override(None):
             assert keyed.speak("a") == [*keyed.locale(), ""]
+        stored = ["de", None, 7200.0, "Mine"]  # Stores have this form, so it must stay readable.
+        with import_module("effectlog.django.locale").entered(stored):
+            assert timezone.get_current_timezone() == zones[2]
+            assert import_module("effectlog.django.locale").read(called=True) == stored
 
     @override_settings(USE_TZ=False, TIME_ZONE=None)
     def test_a_project_without_a_time_zone_carries_its_language(self):

@@ -31,7 +31,7 @@ from support.on_each_store import log, store
 from support.telemetry_fixtures import seen
 from support.terminal import Terminal
 
-from effectlog import EffectLog, Retry, RunHeld, durable_task, effect
+from effectlog import EffectLog, JsonCodec, Retry, RunHeld, durable_task, effect
 from effectlog._base import hiding
 from effectlog.clients.failures import NOT_SENT
 from effectlog.ui import asgi
@@ -298,3 +298,11 @@ async def test_a_response_keeps_its_url_whichever_part_is_ignored(
     secret = f"{url}?wait=1" if ignored == "URL" else ["127.0.0.1", servers["echo"].server_port, SECRET]
     assert await read_twice(log, send, read, secret, final=ANSWERS) == (402, url, url)
     assert SECRET.encode() not in raw_bytes(store)
+
+
+@pytest.mark.parametrize("path", ["/services/T01/B02/{}", "/bot123:{}/sendMessage"])
+def test_a_returned_response_is_stored_without_a_chat_services_token(path: str) -> None:
+    request = httpx.Request("POST", "https://chat.example" + path.format("Zq7Xw9Kp"))
+    stored = JsonCodec().encode(httpx.Response(200, text="ok", request=request))
+    assert b"Zq7Xw9Kp" not in stored
+    assert JsonCodec().decode(stored).url.path == path.format("(hidden)")

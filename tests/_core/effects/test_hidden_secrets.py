@@ -338,3 +338,10 @@ async def test_a_call_without_an_error_never_searches_its_arguments(log, monkeyp
 
     await send(CORE)
     assert not searched
+
+
+def test_an_error_code_is_hidden_only_where_its_name_says_that_it_is_a_secret() -> None:
+    service = SimpleNamespace(last_error="card_declined", password="open_sesame")
+    assert hidden("card_declined for open_sesame", self=service) == "card_declined for (hidden self.password)"
+    linked = "insufficient_funds, see https://bank.example/errors?code=insufficient_funds"
+    assert hidden(linked) == "insufficient_funds, see https://bank.example/errors?code=(hidden)"

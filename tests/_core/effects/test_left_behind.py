@@ -269,8 +269,9 @@ async def test_a_sync_effect_on_the_runs_own_loop_does_not_block_the_end(
         leave(blocks, go)
 
     before_the_end_is_stored(monkeypatch, lambda: go.set() or outcomes())
-    await task(sell)()
-    assert (await outcomes(), SENT, take_unraised()) == ([AttemptOver], {}, ["left-behind"])
+    with pytest.warns(EffectLogWarning, match="sync effect on the run's event loop"):
+        await task(sell)()
+    assert (await outcomes(), SENT) == ([AttemptOver], {})
 
 
 def test_a_late_effect_that_the_loops_end_cancels_warns(log: EffectLog) -> None:

@@ -435,3 +435,18 @@ def test_a_django_row_holds_only_after_the_effects_unsaved_write(tmp_path: Path)
         [sys.executable, "shop.py"], cwd=tmp_path, capture_output=True, text=True, check=False
     )
     assert (done.returncode, done.stdout.split()) == (0, ["assigns"] * 2 + ["fills_json"] * 2), done.stderr
+
+
+def test_the_write_of_a_refused_request_holds_no_replay_of_another_item() -> None:
+    requests: list[int] = []
+
+    @effect(key="ship:{item[id]}", not_applied=ConnectionRefusedError)
+    def ship(item: dict[str, Any]) -> None:
+        requests.append(item["id"])
+        if requests == [1, 2]:
+            item["error"] = "busy"
+            raise ConnectionRefusedError
+
+    with EffectLog(":memory:") as log:
+        log.sync.run(task(lambda: [ship({"id": number}) for number in (1, 2)]))
+    assert requests == [1, 2, 2]

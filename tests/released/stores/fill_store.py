@@ -57,6 +57,7 @@ UNDER_DEFAULTS = {
     app.goes_astray: ("astray-waiting",),
     app.stops_tracking: ("untracked-waiting",),
     app.has_its_argument_written: ("written-waiting", "written-held"),
+    app.quotes_a_secret: ("concealed-waiting",),
     app.bills: ("chosen-failed",),
 }
 """The last word of an order is the state in which it is left. A retried run has failed before."""

@@ -104,6 +104,7 @@ ENDS = {
     "astray-waiting": "'ch_astray-waiting/new'",
     "untracked-waiting": "'ch_untracked-waiting'",
     **dict.fromkeys(("written-waiting", "written-held"), "'filled'"),
+    "concealed-waiting": "True",
     "logins-failed": "'paid logins-failed'",
     "bare-waiting": "'ch_bare-waiting'",
     **{f"{kind}-held": f"'wired {kind}-held'" for kind in ("over", "careful", "warned")},
