@@ -220,7 +220,10 @@ async def goes_wrong(key: str, how: str) -> None:
         case "wait":
             fact(key, int)
             await sleep(key, 1e12)
-    len(await give(key, how))
+        case "undo" | "large":
+            len(await give(key, how))
+            raise LookupError
+    await give(key, how)
     await give(key, "other arguments")
 
 
@@ -230,7 +233,7 @@ async def test_keys_stay_out_of_the_texts_of_errors(store: str, seen: Seen, capl
     caplog.set_level("DEBUG", logger="effectlog")
     telemetry.configure(effect_keys=False, tracer_provider=seen.tracer_provider)
     async with EffectLog(store) as log:
-        for how in ("conflict", "large", "once", "chain", "long", "wait", "held"):
+        for how in ("conflict", "large", "once", "chain", "long", "wait", "held", "undo"):
             for arguments in ((key, how), (key, "another")):
                 with pytest.raises(EffectLogError):
                     await goes_wrong.once(key + how, *arguments)

@@ -25,7 +25,7 @@ GUIDES = [
     ),
 ]
 IMPORTS = "from effectlog import durable_task, effect\nfrom effectlog.testing import crash_matrix\n"
-VALUES = {"int": 7, "str": "ann@example.com"}
+VALUES = {"int": 7, "str": "ann@example.com", "list[str]": ["ann@example.com", "bob@example.com"]}
 """An argument for each annotation."""
 
 

@@ -17,6 +17,7 @@ import pytest
 import wrapt
 from support.cards import Declined, charging, declines, lending, times_out
 from support.on_each_store import log, reached, store
+from support.polling import eventually
 from support.providers import current, providers, send_async, task
 
 from effectlog import (
@@ -83,10 +84,9 @@ async def test_an_attempt_that_outlives_its_call_drops_the_lent_objects(log) -> 
     lent = weakref.ref(shop := Shop())
     await pay(shop)
     del shop
-    await log.list_runs()  # The loop drops its finished callbacks.
-    gc.collect()
     assert kept
-    assert lent() is None
+    # The loop has yet to drop its finished callbacks, and Django's thread its last job.
+    await eventually(lambda: (gc.collect(), lent())[1] is None)
 
 
 def test_each_way_to_call_lends_and_a_key_may_read_a_lent_object(store) -> None:

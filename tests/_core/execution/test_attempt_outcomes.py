@@ -55,6 +55,7 @@ class Task:
     by_caller: bool = False
     key: None = None
     call: None = None
+    ignored_values: dict[str, object] = field(default_factory=dict)
 
 
 @dataclass

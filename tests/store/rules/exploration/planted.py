@@ -57,7 +57,7 @@ PLANTED = {
     "holds_and_waits._undecided: turn comparison": "hold",
     "holds_and_waits.mark: skip if 7": "a signal",
     "holds_and_waits.resume_if_decided: skip if 3": "hold",
-    "waits._fact: drop call 2": "a fact",
+    "waits._fact: drop call 3": "a fact",
     "waits._fact: skip if 4": "a fact",
     "working_set.WorkingSet.lapsed: skip if": "hold",
     "working_set.WorkingSet.lapsed: turn comparison 1": "hold",
