@@ -244,9 +244,9 @@ async def test_an_effect_that_needs_a_record_warns_and_is_sent_once_the_task_wai
             leave(lambda: asyncio.to_thread(pay), go)
 
     go, selling = asyncio.Event(), task(sell)
-    await selling(waits=False)
-    go.set()
     with pytest.warns(EffectLogWarning, match="needs a record. In the task, wait for the work"):
+        await selling(waits=False)
+        go.set()
         assert (await outcomes(), SENT) == ([AttemptOver], {})
     async with log.worker(tasks=[selling]):
         run = await log.enqueue(selling, waits=True)
