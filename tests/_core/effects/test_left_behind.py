@@ -243,11 +243,14 @@ async def test_an_effect_that_needs_a_record_warns_and_is_sent_once_the_task_wai
         else:
             leave(lambda: asyncio.to_thread(pay), go)
 
-    go, selling = asyncio.Event(), task(sell)
-    with pytest.warns(EffectLogWarning, match="needs a record. In the task, wait for the work"):
+    async def without_waiting() -> list[Any]:
         await selling(waits=False)
         go.set()
-        assert (await outcomes(), SENT) == ([AttemptOver], {})
+        return await outcomes()
+
+    go, selling = asyncio.Event(), task(sell)
+    with pytest.warns(EffectLogWarning, match="needs a record. In the task, wait for the work"):
+        assert (await without_waiting(), SENT) == ([AttemptOver], {})
     async with log.worker(tasks=[selling]):
         run = await log.enqueue(selling, waits=True)
         if "approval" in option:
