@@ -146,7 +146,7 @@ MOLLIE: Final = Destination(
     source="https://docs.mollie.com/reference/api-idempotency",
     checked_on=_PAYMENTS_READ,
 )
-"""Mollie. Its documentation does not say how keys apply to failed or simultaneous requests."""
+"""Mollie. It answers 409 to a simultaneous request, but also to a duplicate refund, so 409 has no rule."""
 
 CHECKOUT_COM: Final = Destination(
     "checkout.com/payments",
