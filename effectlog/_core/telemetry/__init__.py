@@ -81,11 +81,14 @@ def pass_context(to: Context) -> None:
 
 @harmless(None)
 def fork_sentry_scopes() -> None:
-    """Give this asyncio task Sentry scopes of its own, or its errors would name another run's user."""
+    """Give this asyncio task its own Sentry scopes, or its errors would share other runs' user and trace."""
     if scopes := _sentry_scopes():
         scopes.set_isolation_scope(own := scopes.get_isolation_scope().fork())
-        scopes.set_current_scope(scopes.get_current_scope().fork())
+        scopes.set_current_scope(current := scopes.get_current_scope().fork())
         own.clear_breadcrumbs()
+        own.set_new_propagation_context()
+        current.set_new_propagation_context()
+        current.span = None  # The worker may have been started inside a span.
 
 
 def _sentry_scopes() -> Any:

@@ -102,3 +102,67 @@ async def test_an_sdk_without_isolation_scopes_is_left_alone(monkeypatch, own_sc
 
     async with EffectLog(":memory:") as log, log.worker():
         assert (await (await log.enqueue(outer)).result(), touched) == ("done", [])
+
+
+TRACES = """
+import asyncio, contextlib, json, logging, threading, sentry_sdk
+from sentry_sdk.integrations.logging import LoggingIntegration
+from effectlog import EffectLog, Retry, durable_task
+
+class Keeper(sentry_sdk.Transport):
+    def capture_envelope(self, envelope):
+        if (event := envelope.get_event()) and "exception" in event:
+            error = event["exception"]["values"][0]["value"]
+            traces.setdefault(error, []).append(event["contexts"]["trace"]["trace_id"])
+
+traces, sent, logs = {}, {}, LoggingIntegration(event_level=logging.WARNING)
+sentry_sdk.init(transport=Keeper(), integrations=[logs], auto_enabling_integrations=False, traces_sample_rate=1)
+TWICE, both_threads, both_tasks = Retry(max_attempts=2, delay=0), threading.Barrier(2), asyncio.Barrier(2)
+
+def fail(name):
+    sent.setdefault(name, []).append(sentry_sdk.get_traceparent().partition("-")[0])
+    raise ValueError(name)
+
+@durable_task(key="sync:{name}", retry=TWICE)
+def sync_task(name):
+    both_threads.wait()
+    fail(name)
+
+@durable_task(key="async:{name}", retry=TWICE)
+async def async_task(name):
+    await both_tasks.wait()
+    fail(name)
+
+async def work(log, where):
+    async with log.worker():
+        for task in (sync_task, async_task):
+            runs = await log.enqueue_many(task, [(f"{where} {task.__name__} {n}",) for n in "ab"])
+            await asyncio.gather(*(run.result() for run in runs), return_exceptions=True)
+
+async def main():
+    async with EffectLog(":memory:") as log:
+        await work(log, "worker")
+        sentry_sdk.continue_trace({"sentry-trace": "a" * 32 + "-" + "b" * 16 + "-1"})
+        with sentry_sdk.start_span(name="request"):
+            await work(log, "worker in a request")
+            await asyncio.gather(
+                *(async_task(f"called async {n}") for n in "ab"),
+                *(asyncio.to_thread(sync_task, f"called sync {n}") for n in "ab"),
+                return_exceptions=True,
+            )
+
+asyncio.run(main())
+print(json.dumps([traces, sent]))
+"""
+
+
+@pytest.mark.slow
+def test_each_attempt_of_a_worker_has_its_own_trace_and_a_call_stays_in_its_requests(tmp_path):
+    pytest.importorskip("sentry_sdk")
+    done = run_snippet(TRACES, tmp_path)
+    assert done.returncode == 0, done.stderr
+    reported, sent = json.loads(done.stdout)
+    assert reported == sent, "an attempt's error and its outgoing requests name different traces"
+    of_workers = [trace for name in sent if name.startswith("worker") for trace in sent[name]]
+    assert len(set(of_workers) - {"a" * 32}) == len(of_workers) == 16
+    assert [sent[name] for name in sent if name.startswith("called")] == [["a" * 32] * 2] * 4
