@@ -36,6 +36,7 @@ from opentelemetry.trace import (
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from effectlog._base.error_info import describe
+from effectlog._base.internals.forks import on_fork
 from effectlog._base.model import AttemptOutcome, ErrorInfo, MarkKind, RunState
 from effectlog._base.user_warnings import without_keys
 from effectlog._base.version import __version__
@@ -235,6 +236,8 @@ class Recorder(Observer):
         while self._requests:  # A request that returns later is kept as evidence, but gets no span.
             self._requests.popitem()[1].end(c.RequestOutcome.UNKNOWN.value, None)
         self._span.end()
+        if outcome != AttemptOutcome.SUCCEEDED and self._span.get_span_context().trace_flags.sampled:
+            _flushes.request()
         if self._meters is not None:
             took = time.monotonic() - self._began
             self._meters.measure("attempt.duration", took, task=self._attempt.task.name, outcome=outcome)
@@ -519,6 +522,7 @@ def write_lost_attempt(run: StoredRun, number: int, store: str, *, dead: bool, r
         span.add_link(lost, {"effectlog.link": "lost", "effectlog.attempt": number})
     _write_lost_requests(run, attempt, span)
     _end_lost(span, attempt)
+    _flushes.request()
 
 
 def _write_lost_requests(run: StoredRun, attempt: AttemptRow, inside: Span) -> None:
@@ -563,6 +567,46 @@ class _SameIds:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._generator, name)
+
+
+# --- Flushes ------------------------------------------------------------------------------------------------
+
+
+class _Flushes:
+    """Exports ended spans early. A batch processor holds them for seconds, and a kill would lose them.
+
+    The SDK ignores a flush's timeout, so daemon threads flush: at most one is at work, and one waits.
+    """
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self._waiting, self._at_work = threading.Lock(), threading.Lock()
+        self._not_before = 0.0
+
+    def request(self) -> None:
+        if (flush := getattr(tracer_provider(), "force_flush", None)) and self._waiting.acquire(False):
+            try:
+                threading.Thread(
+                    target=self._flush, args=(flush,), name="effectlog-flush", daemon=True
+                ).start()
+            except RuntimeError:  # The process is exiting or has no thread left. The SDK still has the spans.
+                self._waiting.release()
+
+    @harmless(None)
+    def _flush(self, flush: Callable[[], object]) -> None:
+        with self._at_work:
+            time.sleep(max(0.1, self._not_before - time.monotonic()))  # Attempts that end meanwhile share it.
+            self._waiting.release()
+            began = time.monotonic()
+            flush()
+            # Rest for four times as long, so that a slow or dead collector gets few extra requests.
+            self._not_before = time.monotonic() + min(4 * (time.monotonic() - began), 60.0)
+
+
+_flushes = _Flushes()
+on_fork(after_in_child=_flushes.reset)
 
 
 # --- Stored span contexts -----------------------------------------------------------------------------------
