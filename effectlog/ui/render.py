@@ -119,6 +119,6 @@ def render(request: Request, template: str, *, status: int = 200, **shown: Any) 
     return HTMLResponse(html, status)
 
 
-def redirect(request: Request, path: str) -> RedirectResponse:
+def redirect(request: Request, path: str, status: int = 303) -> RedirectResponse:
     """Send the browser to a path of this application, wherever it is mounted."""
-    return RedirectResponse(request.scope.get("root_path", "") + path, 303)
+    return RedirectResponse(request.scope.get("root_path", "") + path, status)

@@ -120,4 +120,15 @@ async def site(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
         yield f"{address}/desk/"
 
 
+@shared_loop()
+async def mounted(log: EffectLog) -> AsyncIterator[Callable[..., Awaitable[str]]]:
+    """Serves the dashboard with the given arguments of ``asgi``, and returns its address."""
+    async with AsyncExitStack() as stack:
+
+        async def serve(*given: Any, **options: Any) -> str:
+            return await stack.enter_async_context(served(asgi(log, *given, **options))) + "/"
+
+        yield serve
+
+
 os.environ.setdefault("NODE_NO_WARNINGS", "1")  # The driver of the browser is a Node program.

@@ -146,7 +146,7 @@ async def test_a_program_may_resolve_or_cancel_without_the_permission_to_look(
     answer = {"effect": await first_id(run), "choice": "not_applied", "requests": "1"}
     for right, path, form in (
         ("resolve", f"/runs/{run.id}/resolve", answer),
-        ("cancel", "/cancel", {"task": "page.greet", "state": "pending", "counted_at": "0"}),
+        ("cancel", "/cancel?task=page.fulfil", {"runs": f"{run.id}.1"}),
     ):
         program = desk(lambda _, action, __, right=right: "bot" if action == right else None)
         assert (await program.post(path, data=form)).status_code in (200, 303)

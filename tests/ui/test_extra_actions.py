@@ -36,9 +36,8 @@ async def form_at(client, path: str) -> dict[str, str]:
 
 
 async def submit(client, path: str):
-    return await client.post(
-        path, data=await form_at(client, path), headers={"Sec-Fetch-Site": "same-origin"}
-    )
+    form, headers = await form_at(client, path), {"Sec-Fetch-Site": "same-origin"}
+    return await client.post(path, data=form, headers=headers, follow_redirects=path.endswith("/erase"))
 
 
 async def paused_by(log) -> str | None:

@@ -122,7 +122,7 @@ async def test_retry_all_names_the_doubts_and_spares_a_run_that_another_has_repl
     client, path = desk(), "/retry?state=failed"
     form = (await client.get(path)).text
     assert "A retry may send 1 effect in doubt again" in form
-    await client.post(path, data={"counted_at": re.search(r'"counted_at" value="(.*?)"', form)[1]})
+    await client.post(path, data={"runs": re.search(r'"runs" value="(.*?)"', form)[1]})
     assert [run.idempotency_key for run in await log.list_runs(state="failed")] == ["send:1"]
 
 

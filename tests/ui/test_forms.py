@@ -74,7 +74,7 @@ async def test_a_retry_of_one_cause_leaves_the_runs_of_other_causes_failed(
     kind, says = type(ERRORS[retried]), str(ERRORS[retried])[:10] or "</bdi>"
     quoted = f"{kind.__module__}.{kind.__qualname__}</bdi></dd>\n<dt>Example message</dt><dd><bdi>{says}"
     (page,) = [page for page in asked if quoted in page.text]
-    done = await client.post(page.url, data=as_sent(page))
+    done = await client.post(page.url, data=as_sent(page), follow_redirects=True)
     assert "1 run done" in done.text
     assert await states(runs) == {why: "pending" if why == retried else "failed" for why in ERRORS}
     assert "No runs match" in (await client.get(page.url)).text
@@ -94,7 +94,7 @@ async def test_dead_letters_under_an_errors_old_and_new_name_are_retried_togethe
     client = desk()
     (link,) = links(await client.get("/"), "/retry")
     page = await client.get(link)
-    assert "2 runs done" in (await client.post(link, data=as_sent(page))).text
+    assert "2 runs done" in (await client.post(link, data=as_sent(page), follow_redirects=True)).text
 
 
 async def test_a_doubt_whose_key_has_a_line_break_can_be_resolved(log: EffectLog, desk: Desk) -> None:
@@ -111,12 +111,12 @@ async def test_a_doubt_whose_key_has_a_line_break_can_be_resolved(log: EffectLog
 
 DAMAGED: dict[str, dict[str, str]] = {
     "nothing": {},
-    "no number": {"requests": "one", "counted_at": "soon", "seen": "x"},
-    "an endless number": {"requests": "inf", "counted_at": "nan"},
-    "a long number": {"requests": "9" * 5000, "counted_at": "9" * 5000},
-    "a deep value": {"requests": "1", "choice": "applied", "value": "[" * 50_000, "counted_at": "x"},
+    "no number": {"requests": "one", "runs": "soon", "seen": "x"},
+    "an endless number": {"requests": "inf", "runs": "nan"},
+    "a long number": {"requests": "9" * 5000, "runs": "0" * 8 + "-0000" * 4 + "0" * 8 + "." + "9" * 5000},
+    "a deep value": {"requests": "1", "choice": "applied", "value": "[" * 50_000, "runs": "x"},
     "a value too deep to store": {"requests": "1", "choice": "applied", "value": "[" * 500 + "]" * 500},
-    "a place that is none": {"requests": "x", "counted_at": "1", "before": "'; --"},
+    "a run that is none": {"requests": "x", "runs": "'; --"},
     "a character that none is": {"requests": "1", "choice": "not_applied", "evidence": "\0", "before": "\0"},
     "many fields": {str(number): "" for number in range(30)},
 }
@@ -140,10 +140,11 @@ async def test_a_damaged_form_is_refused_and_changes_no_run(log: EffectLog, desk
 @pytest.mark.parametrize("store", ["sqlite", "postgres"], indirect=True)
 async def test_a_malformed_link_causes_no_server_error(log: EffectLog, desk: Desk) -> None:
     run = await log.enqueue(greet, "Ann")
-    client = desk()
+    client = desk(extra_actions=["erase"])
     lists = [f"/runs?{name}=" for name in ("find", "task", "state", "error", "cause", "parent_id", "before")]
     lists += ["/runs?cause=", "/runs?since=", "/doubts?destination=", "/doubts?after=", "/doubts?effect="]
     lists += ["/retry?cause=", "/cancel?task=", f"/runs/{run.id}/resolve?effect=", f"/runs/{run.id}?all="]
+    lists += ["/retry?state=failed&at=", "/cancel?task=x&at=1&one=", f"/runs/{run.id}/erase?done=1&kept="]
     parts = ["/runs/", f"/runs/{run.id}/questions/", "/schedules/pause/"]
     for path in lists + parts:
         for odd in ("%00", "%ED%A0%80", "x" * 3000, "'%22%3C", "%E2%80%AE", "%25", "%0D%0A"):

@@ -3,6 +3,8 @@ too."""
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from support.bare_store import log, store
 
@@ -28,11 +30,24 @@ async def _failed(run: Run[None]) -> None:
         await run.result(timeout=20)
 
 
+WITH_A_STATUS = """\
+HTTP {} from the gateway for order 7|HTTP/1.1 {}|http{}|Error code: {} - no|status={}|status_code={}.|{}
+{{"statusCode": {}}}|{}, message=''|An error occurred ({}) when calling|({}, b'no')|gateway answered {}
+order 7: {} from pay-7|the bank responded with {} for order 7|got {} from the bank|HTTPError: {}"""
+WITHOUT_A_STATUS = """\
+order {} failed|order {} from the shop|order #{}|order A-{}: no|amount: {}|{} cents are missing|{}.50 is due
+returned {} items|returned {} EUR|expected 7, got {}|zip code {}11|barcode {}|code {}-A|/orders/{}"""
+WITH_A_STATUS, WITHOUT_A_STATUS = (re.split(r"[|\n]", texts) for texts in (WITH_A_STATUS, WITHOUT_A_STATUS))
+
+
 @pytest.mark.parametrize(
     ("first", "second", "alike"),
     [
         ("order A-42: 502 from pay-7", "order B-7:  502 from pay-9", True),
         ("timeout after 30.5 s", "timeout after 8 s", True),
+        *((text.format(503), text.format(401), False) for text in WITH_A_STATUS),
+        *((text.format(503), text.format(401), True) for text in WITHOUT_A_STATUS),
+        ("HTTP 503 for order 401", "HTTP  503 for order 7", True),
         ("card declined", "card expired", False),
         ("", "", True),
     ],

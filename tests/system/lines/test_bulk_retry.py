@@ -47,8 +47,8 @@ def retry_all(request, log, store, tmp_path):
         async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
             client.headers["Sec-Fetch-Site"] = "same-origin"
             page = await client.get(link := "/retry?state=failed")
-            while form := dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page.text)):
-                page = await client.post(link, data=form)
+            form = dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page.text))
+            page = await client.post(link, data=form, follow_redirects=True)
             assert "That was all of them" in page.text
 
     ways = {"API": lambda: log.retry_runs(state="failed"), "command": by_command, "dashboard": by_dashboard}
