@@ -19,9 +19,11 @@ async def lacks_migrations(address: str, name: str) -> bool:
         from effectlog.store.sqlite import database_file, file_guard  # noqa: PLC0415 - as above
 
         # Even a read-only connection would delete the WAL of an emptied file.
-        database_file.guarded(file_guard.real_path(path)).release()
+        database_file.guarded(path := file_guard.real_path(path)).release()
+        if database_file.read_only_place(path):
+            return False  # Opening can't migrate it, and refuses an earlier schema.
         try:
-            with closing(sqlite3.connect(f"{(Path.cwd() / path).as_uri()}?mode=ro", uri=True)) as file:
+            with closing(sqlite3.connect(f"{Path(path).as_uri()}?mode=ro", uri=True)) as file:
                 rows = file.execute(statements("sqlite")["applied_migrations"]).fetchall()
         except sqlite3.Error as error:
             raise StoreRefused(f"{name} can't be read as a store: {error}") from error

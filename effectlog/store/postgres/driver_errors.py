@@ -10,6 +10,7 @@ import sys
 import asyncpg  # type: ignore[import-untyped]
 
 from effectlog.errors import StoreError, StoreRefused, StoreTrouble
+from effectlog.store.descriptors import descriptor_shortage
 from effectlog.store.postgres_url import PostgresUrl
 
 # Serialization failure, deadlock, and cancellation by statement_timeout or pg_cancel_backend.
@@ -109,7 +110,8 @@ def translated(error: BaseException, url: PostgresUrl) -> StoreError:  # noqa: C
     if state == _READ_ONLY:
         return StoreError(f"{name}: the server takes no writes ({text})", transient=True)
     if is_lost(error):
-        return StoreError(f"{name}: the server can't be reached ({text})", transient=True)
+        cause = descriptor_shortage() or "the server can't be reached"
+        return StoreError(f"{name}: {cause} ({text})", transient=True)
     if state == NO_PRIVILEGE:
         return StoreError(
             f"{name}: {text}; grant the worker's role its rights on the schema", transient=False

@@ -116,7 +116,9 @@ class Keeper(sentry_sdk.Transport):
             traces.setdefault(error, []).append(event["contexts"]["trace"]["trace_id"])
 
 traces, sent, logs = {}, {}, LoggingIntegration(event_level=logging.WARNING)
-sentry_sdk.init(transport=Keeper(), integrations=[logs], auto_enabling_integrations=False, traces_sample_rate=1)
+sentry_sdk.init(
+    transport=Keeper(), integrations=[logs], auto_enabling_integrations=False, traces_sample_rate=1
+)
 TWICE, both_threads, both_tasks = Retry(max_attempts=2, delay=0), threading.Barrier(2), asyncio.Barrier(2)
 
 def fail(name):
