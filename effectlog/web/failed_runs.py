@@ -14,7 +14,9 @@ from effectlog.errors import EffectConflict, RunFailed
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import RunEnd, StoredRun
-from effectlog.store.rules.undo import begun_mark, handles_failure
+from effectlog.store.rules.undo import begun_mark, handles_failure, is_notice
+
+_MOST_CHILDREN = 20
 
 
 class RequestRuns:
@@ -42,7 +44,8 @@ class RequestRuns:
         row = (await service.summary(run.id)).row
         if row.state is not RunState.FAILED:
             return None
-        children = await service.find(RunFilter(parent_id=run.id, limit=2))
+        made = await service.find(RunFilter(parent_id=run.id, limit=_MOST_CHILDREN))
+        children = [one for one in made if not is_notice(run.id, one.idempotency_key)]
         stored = await service.stored(run.id)
         if (stored.row.state, stored.row.attempt) != (row.state, row.attempt):
             return None  # A retry came between the reads.
@@ -51,7 +54,8 @@ class RequestRuns:
         except RunFailed as error:
             failed = error
         handlers = [one for one in children if handles_failure(one)]
-        created = len(children) > min(len(handlers), 1) or joined_runs(stored.marks, service.codec)
+        has_others = len(made) == _MOST_CHILDREN or len(children) > min(len(handlers), 1)
+        created = has_others or joined_runs(stored.marks, service.codec)
         if not created and _failed_on_not_applied(stored):
             self.without_effect.add(run.id)
         if run.id in self.without_effect or doubts_behind(failed) is not None:

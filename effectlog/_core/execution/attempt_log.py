@@ -16,13 +16,14 @@ from msgspec.structs import replace
 
 from effectlog._base.error_info import describe, failed_runs, is_final, leaves, with_causes
 from effectlog._base.internals.callers import without_our_frames
-from effectlog._base.model import WORKER_LOST, AttemptOutcome, ErrorInfo, Policy, RunState
+from effectlog._base.model import WORKER_LOST, AttemptOutcome, ErrorInfo, RunState
 from effectlog._base.printable import sentences
 from effectlog._base.retry import Retry
 from effectlog._base.user_warnings import ALOUD
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.stop import InDoubt, Over
 from effectlog._core.effects.error_advice import without_advice
+from effectlog._core.execution.on_held import as_left_by
 from effectlog._core.features.once.marks import joined_keys
 from effectlog._core.next_step import Situation, look_first, next_step, why_it_is_held, why_not_to_resume
 from effectlog.store import commands as c
@@ -108,11 +109,7 @@ def report_late_error(attempt: Attempt, error: BaseException | None) -> None:
 
 def _situation(attempt: Attempt, command: c.EndAttempt, state: RunState) -> Situation:
     """Return the run as the command has left it, without a read of the store."""
-    undoes = command.on_dead and is_child(attempt.run_id, command.on_dead.idempotency_key)  # It holds doubts.
-    effects = [
-        replace(effect, policy=Policy.HOLD) if undoes or effect.key in command.holds else effect
-        for effect in attempt.journal.values()
-    ]
+    effects = as_left_by(command, attempt.journal.values())
     row = replace(attempt.run.row, state=state, error=command.error)
     run = replace(attempt.run, row=row, effects=effects, marks=[*attempt.marks.rows.values()])
     made_runs = attempt.marks.made_runs or any(joined_keys(run.marks))

@@ -21,6 +21,7 @@ from effectlog._core.engine.engine import Engine
 from effectlog._core.engine.store_outage import log_level
 from effectlog._core.execution.attempt_log import after_failure
 from effectlog._core.execution.crash_count import crashes_without_progress
+from effectlog._core.execution.on_held import with_notice
 from effectlog._core.execution.outcome import dead_letter_run
 from effectlog._core.next_step import Situation, look_first
 from effectlog.codec import Codec
@@ -254,19 +255,14 @@ async def expire(
     if 0 < in_place < crashes:
         how += f", {in_place} since it last recorded something new"
     error = ErrorInfo(WORKER_LOST, f"worker lost: attempt {run.attempt} did not end by itself ({how})")
-    failed, on_dead = False, None
+    command = c.EndAttempt(
+        fence, AttemptOutcome.EXPIRED, RunState.PENDING, guard=c.Guard.LAPSED, dead_owners=dead, error=error
+    )
     if task is not None and whole is not None and task.retry.ends_after_crash(in_place):
         with suppress(CodecUnavailable):  # The run's next attempt then notices the limit.
-            failed, on_dead = True, dead_letter_run(task, whole, error, codec)
-    command = c.EndAttempt(
-        fence,
-        AttemptOutcome.EXPIRED,
-        RunState.FAILED if failed else RunState.PENDING,
-        guard=c.Guard.LAPSED,
-        dead_owners=dead,
-        error=error,
-        on_dead=on_dead,
-    )
+            on_dead = dead_letter_run(task, whole, error, codec)
+            failed = replace(command, state=RunState.FAILED, on_dead=on_dead)
+            command = with_notice(failed, task, whole, whole.effects, whole.marks, codec)
     return Abandoned(run, "process dead" if run.owner in dead else "expired", command, whole)
 
 

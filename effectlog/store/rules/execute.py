@@ -133,8 +133,9 @@ def _need_to_end(found: RowsNeeded, command: c.EndAttempt) -> None:
         found.marks.update(_awaited_marks(run_id, command.wait))
         if command.wait.stopped:
             found.limits.setdefault(command.wait.key, False)
+    for child in filter(None, (command.on_dead, command.on_held)):
+        found.keys.add((child.scope or "", child.idempotency_key or ""))
     if command.on_dead is not None:
-        found.keys.add((command.on_dead.scope or "", command.on_dead.idempotency_key or ""))
         found.marks.add(undo.begun_id(run_id))
 
 

@@ -36,6 +36,20 @@ def handles_failure(run: StoredRun | StoredSummary) -> bool:
     return (run.idempotency_key or "").startswith(f"dead:{run.parent_id}:")
 
 
+def notice_key(run_id: str, causes: str) -> str:
+    """Return the run key of a *notice*, which is the run that ``on_held=`` creates for one hold."""
+    return f"held:{run_id}:{causes}"
+
+
+def is_notice(parent_id: str | None, key: str | None) -> bool:
+    return parent_id is not None and (key or "").startswith(notice_key(parent_id, ""))
+
+
+def is_handler(run: StoredRun | StoredSummary) -> bool:
+    """Whether the run deals with its parent's failure or hold, and so is no part of that run's work."""
+    return handles_failure(run) or is_notice(run.parent_id, run.idempotency_key)
+
+
 def begun_id(run_id: str) -> MarkId:
     return run_id, *forms.UNDO_BEGUN.id()
 

@@ -147,6 +147,15 @@ async def _(bench: Bench) -> None:
         equal(await bench.store.get(run.id), None, "the on_dead run of a run that didn't fail")
 
 
+@RUNS.guarantee("the run for a hold is created with it, once, and never without it")
+async def _(bench: Bench) -> None:
+    runs = [bench.new_run("on_held", scope=bench.name("on_held"), idempotency_key="held") for _ in range(3)]
+    await bench.end(await bench.running(), RunState.FAILED, on_held=runs[0])
+    for run in runs[1:]:
+        await bench.end(await bench.started(policy=Policy.HOLD), RunState.FAILED, on_held=run)
+    equal([await bench.store.get(run.id) is not None for run in runs], [False, True, False], "which exist")
+
+
 CANCELLING = Topic("cancel and retry")
 """Checks cancelling and retrying runs, including races with the run's owner."""
 

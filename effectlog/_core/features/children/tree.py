@@ -15,7 +15,7 @@ from effectlog.errors import RunNotFound
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredSummary
-from effectlog.store.rules.undo import handles_failure, is_child
+from effectlog.store.rules.undo import handles_failure, is_child, is_handler
 
 _PAGE = 500
 
@@ -59,11 +59,11 @@ async def cancel_tree(log: RunService, run_id: str, *, force: bool) -> dict[str,
 
     The search repeats until it finds no new runs, because a run may create children before it sees its
     cancellation. The operation is not atomic: after an error, the runs cancelled so far stay cancelled.
-    Undos and ``on_dead=`` runs are not cancelled, because they deal with failures.
+    Undos and the runs of ``on_dead=`` and ``on_held=`` are not cancelled, because they aren't the run's work.
     """
     moved = {run_id: await log.cancel(run_id, force=force)}
     while True:
-        found = [run for _, run in await below(log, run_id) if not handles_failure(run)]
+        found = [run for _, run in await below(log, run_id) if not is_handler(run)]
         new = [run.row.id for run in found if run.row.id not in moved]
         if not new:
             return moved
