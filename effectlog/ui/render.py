@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -12,7 +13,7 @@ from markupsafe import Markup
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse
 
-from effectlog._base.model import RunState
+from effectlog._base.model import EffectRecord, EffectState, RunState, RunSummary
 from effectlog._base.printable import counted, listed, moment, printable
 from effectlog._core.keys import operation_id
 from effectlog._core.next_step import Need, resent_by_retry
@@ -28,9 +29,13 @@ from effectlog._tools.operator.formats import (
 )
 from effectlog.log import EffectLog
 from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import RunRow
 from effectlog.ui.access import Action, Visitor, digest
 
 _MOST_NEEDY = 99
+NOT_APPLIED_BY = "settled as not applied by"
+"""Begins a line of evidence. The store adds one when a later outcome replaces that decision."""
+_NOT_APPLIED = re.compile(rf"^{NOT_APPLIED_BY} (.+) (?:before|at ([\d :-]+ UTC))$", re.MULTILINE)
 
 
 def _stored(text: object) -> Markup:
@@ -49,6 +54,25 @@ def _value(value: object, most: int = 5000) -> str:
     text = words.value_text(jsonable(value))
     more = f"… ({len(text):,} characters; 'effectlog show --json' has them all)" if len(text) > most else ""
     return printable(text[:most]) + more
+
+
+def was_held(run: RunSummary | RunRow) -> bool:
+    """Whether the run's error is only the reason for a hold that its cancellation has ended."""
+    return (
+        run.state is RunState.CANCELLED and run.error is not None and run.error.type == "effectlog.EffectHeld"
+    )
+
+
+def _decisions(effect: EffectRecord) -> list[tuple[str, str, str]]:
+    """Return what was decided about an effect, by whom, and when if that is still stored. Oldest first."""
+    found = [("It did not happen", by, at) for by, at in _NOT_APPLIED.findall(effect.evidence or "")]
+    if effect.resolved_by:
+        happened = effect.state is EffectState.COMPLETED
+        at = moment(effect.finished_at) if effect.finished_at and (happened or effect.requests == 1) else ""
+        if happened or all(by != effect.resolved_by for _, by, _ in found):
+            found.append(("It happened" if happened else "It did not happen", effect.resolved_by, at))
+    timed = {(what, by) for what, by, at in found if at}
+    return [(what, by, at) for what, by, at in found if at or (what, by) not in timed]
 
 
 _PAGES = Environment(
@@ -71,6 +95,9 @@ _PAGES.filters |= {
     "duration": words.duration,
     "value": _value,
     "digest": digest,
+    "was_held": was_held,
+    "decisions": _decisions,
+    "other_evidence": lambda effect: _NOT_APPLIED.sub("", effect.evidence or "").strip(),
     "effect_state": effect_state,
     "why_replayed": why_replayed,
     "known_of_requests": known_of_requests,
@@ -113,6 +140,7 @@ async def _needy(log: EffectLog) -> int:
 
 def render(request: Request, template: str, *, status: int = 200, **shown: Any) -> HTMLResponse:
     """Render a template. The template variable ``base`` is the path at which the application is mounted."""
+    shown["read_only"] = getattr(request.app.state, "read_only", False)
     html = _PAGES.get_template(template).render(
         base=request.scope.get("root_path", ""), path=request.url.path, now=datetime.now(UTC), **shown
     )

@@ -101,6 +101,7 @@ async def serve(
         page = asgi(
             log, lambda _, action, __: who if action in allowed else None, extra_actions=EXTRA_ACTIONS
         )
+        page.state.read_only = read_only
         login = _Login(page, listening.getsockname()[1])
         config = uvicorn.Config(login, access_log=False, log_level="warning", lifespan="off")
         ready(login.address)

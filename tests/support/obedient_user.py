@@ -194,7 +194,9 @@ class User:
             form = dict(FIELD.findall(page))
             if label == "Decide":
                 was_applied = re.search(r"Operation id</dt><dd><code>(.*?)<", page)[1] in self.bank.ids
-                form |= {"choice": "applied" if was_applied else "not_applied", "value": '"found-1"'}
+                form |= (
+                    {"choice": "applied", "value": '"found-1"'} if was_applied else {"choice": "not_applied"}
+                )
                 self.bank.mend()
             elif label == "Answer":
                 form["answer"] = self._answer_to(page)

@@ -39,6 +39,7 @@ ON_EACH_STORE = pytest.mark.parametrize("store", ["sqlite", "postgres"], indirec
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("*")
 @ON_EACH_STORE
 async def test_a_doubt_is_found_and_settled_from_the_first_screen(
     log: EffectLog, site: str, visit: Visit
@@ -48,7 +49,7 @@ async def test_a_doubt_is_found_and_settled_from_the_first_screen(
     page = await visit(site)
     await page.get_by_role("link", name="Decide charge:A-42").click()
     await page.get_by_role("radio", name="It happened").check()
-    await page.get_by_label("its result, as JSON").fill('"ch_123"')
+    await page.get_by_label("its result").fill('"ch_123"')
     await page.get_by_label("Evidence").fill("the provider's dashboard")
     await page.get_by_role("button", name="Store the decision").click()
     assert "decided by ann" in await page.inner_text("main")
@@ -59,6 +60,8 @@ async def test_a_doubt_is_found_and_settled_from_the_first_screen(
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("*")
+@ON_EACH_STORE
 async def test_a_payout_is_approved_as_it_was_read(log: EffectLog, site: str, visit: Visit) -> None:
     purpose = "7 to DE1, agreed with the CFO"
     run = await log.enqueue(pay_out, "DE89", 700, purpose)
@@ -104,10 +107,10 @@ async def test_the_second_of_two_people_is_told_what_the_first_has_decided(
     pages = [await visit(resolve, who) for who in ("ann", "eve")]
     for page, choice in zip(pages, ("It happened", "It did not happen"), strict=True):
         await page.get_by_role("radio", name=choice).check()
-        await page.get_by_label("its result, as JSON").fill('"ch_1"')
+        await page.get_by_label("its result").fill('"ch_1"' if choice == "It happened" else "")
         await page.get_by_role("button", name="Store the decision").click()
     told = await pages[1].inner_text("main")
-    assert "resolved by ann" in told
+    assert "It happened: decided by ann" in told
     assert (await run.record()).effects[0].resolved_by == "ann"
 
 
@@ -139,8 +142,8 @@ async def test_an_answer_that_is_no_json_decides_nothing(log: EffectLog, site: s
     page = await visit(f"{site}runs/{run.id}/resolve?effect={await first_id(run)}")
     await page.get_by_role("radio", name="It happened").check()
     await page.get_by_label("Evidence").fill("the bank's list")
-    for typed, told in (("", "or null if it returned nothing"), ("ch_123", "A text needs quotes")):
-        await page.get_by_label("its result, as JSON").fill(typed)
+    for typed, told in (("", "or null if it returned nothing"), ("'ch_123'", "A text needs quotes")):
+        await page.get_by_label("its result").fill(typed)
         await page.get_by_role("button", name="Store the decision").click()
         assert told in await page.inner_text("[role=alert]")
         assert (await run.record()).effects[0].in_doubt
@@ -182,6 +185,8 @@ async def test_a_run_that_moved_since_it_was_looked_at_is_not_cancelled(
 
 
 @pytest.mark.slow
+@pytest.mark.gate_runs("*")
+@ON_EACH_STORE
 async def test_an_order_is_found_by_its_key_with_what_happened_to_it(
     log: EffectLog, site: str, visit: Visit
 ) -> None:
