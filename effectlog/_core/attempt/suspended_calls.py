@@ -54,8 +54,8 @@ class SuspendedCalls:
         """The effects that need an approval. Entries remain if the call ends unanswered."""
         self.look_up_in = 0.0
         """Seconds until a held run resumes to look up another effect, or 0 if no look-up is pending."""
-        self.error: ErrorInfo | None = None
-        """The last error of a call in doubt, which operators see while the run is parked."""
+        self.errors: dict[str, ErrorInfo | None] = {}
+        """The last error of each call in doubt, by effect key. A look-up's answer replaces it with None."""
         self.paused: dict[str, tuple[asyncio.Task[Any] | None, str]] = {}
         """The caller and destination of each paused call, by effect key. They are idle, and bind no one."""
         self.paused_seconds = self._counted_until = 0.0
@@ -94,6 +94,7 @@ class SuspendedCalls:
             self.leave(key)
             self.doubts.pop(key, None)
             self.questions.discard(key)
+            self.errors.pop(key, None)
 
     def others_bind(self, key: str | None) -> bool:
         """Whether any call other than ``key`` forbids its caller to run a fallback."""
@@ -105,6 +106,11 @@ class SuspendedCalls:
         """Return the effect key and resume time of the call that is due first."""
         calls = [(key, call.until) for key, call in list(self._calls.items())]
         return min(calls, key=lambda found: found[1])
+
+    @property
+    def error(self) -> ErrorInfo | None:
+        """The error that operators see while the run is parked, whatever it waits for."""
+        return next(filter(None, list(self.errors.values())), None)
 
     @property
     def needs_person(self) -> bool:

@@ -14,11 +14,11 @@ from functools import lru_cache
 from msgspec import Struct
 
 from effectlog._base.contract import Destination, Unstated
-from effectlog._base.model import UNFIT_ANSWER, Policy
+from effectlog._base.model import UNFIT_ANSWER, AttemptOutcome, ErrorInfo, Policy
 from effectlog._core.decorators.spec import EffectSpec
 from effectlog.clock import Clock
 from effectlog.errors import ConfigurationError, DecodingError
-from effectlog.store.rows import EffectRow, RequestClock
+from effectlog.store.rows import AttemptRow, EffectRow, RequestClock
 
 DEFAULT_SETTLE = 60.0
 """Seconds before a "not found" look-up is trusted, if no contract states how far the destination may lag."""
@@ -214,6 +214,14 @@ def look_up_again(
     if retry_after is not None:
         return max(_SHORTEST_WAIT, retry_after)
     return max(_grown(_FIRST_WAIT, look_ups), min(since / 2, longest, _LONGEST_PAUSE))
+
+
+def last_look_up_error(effect: EffectRow, attempts: Sequence[AttemptRow]) -> ErrorInfo | None:
+    """Return the error of the effect's last look-up. Each attempt that parks the run passes it on."""
+    parked = [
+        one for one in attempts if one.number >= effect.attempt and one.outcome is AttemptOutcome.WAITED
+    ]
+    return parked[-1].error if parked else None
 
 
 def in_flight_again(responses: int, first: float) -> float:

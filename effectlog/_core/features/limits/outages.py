@@ -76,7 +76,7 @@ def note_request(state: CallState) -> None:
 
 
 def note_response(state: CallState, request: Request, error: BaseException | None = None) -> bool:
-    """Count the end of a request or a look-up, and begin or end the pause. Return True for a failed probe.
+    """Count a request's end or a look-up's answer, and begin or end the pause. True means a failed probe.
 
     ``error`` is None after a result or a ``final=`` error. Both are answers.
     """

@@ -36,6 +36,7 @@ class Run(NamedTuple):
     slot: float = 0.0
     lane: int = 0
     stopped: bool = False
+    looks_up: bool = False
 
 
 class Queue(NamedTuple):
@@ -106,18 +107,19 @@ def _promise(kept: object, otherwise: str) -> None:
         raise BrokenError(otherwise)
 
 
-def _request(queue: Queue) -> tuple[Queue, Run]:
+def _request(queue: Queue, *, looks_up: bool = False) -> tuple[Queue, Run]:
     working_set, now = queue.loaded(), queue.now
-    outcome = execute(working_set, c.CountLookUp(c.Limit(BANK)))
+    outcome = execute(working_set, c.CountLookUp(c.Limit(BANK), spares_probe=looks_up))
     queue, early = queue.saved(working_set), queue.down and now < queue.probe_at
     if isinstance(outcome, c.Refused):
         _promise(queue.paused or early or now < queue.asked_until, "a request waits for nothing")
-        return queue, Run("refused", now + outcome.turn.delay, outcome.turn.lane, outcome.turn.stopped)
+        turn = outcome.turn
+        return queue, Run("refused", now + turn.delay, turn.lane, turn.stopped, looks_up)
     _promise(not queue.paused, "a request starts during an operator's pause")
     _promise(now >= queue.asked_until, "a requested pause is shortened")
     _promise(not early, "a probe starts before its pause is over")
     _promise(isinstance(outcome, c.Probing) == queue.down, "a sender is told wrongly whether it probes")
-    if queue.down_since is not None:
+    if queue.down_since is not None and not looks_up:
         queue = queue._replace(probe_at=now + min(max(5, (now - queue.down_since) / 2), 300))
     return queue, Run("sent")
 
@@ -126,7 +128,8 @@ def _park(queue: Queue, run: Run) -> tuple[Queue, Run]:
     working_set = queue.loaded()
     wait = c.Wait(MarkKind.RATE, BANK, delay=run.slot - queue.now, lane=run.lane, stopped=run.stopped)
     parked = holds_and_waits._parked(working_set, "run", wait)
-    return queue.saved(working_set), Run("parked", run.slot, run.lane) if parked else Run()
+    moved = Run("parked", run.slot, run.lane) if parked else Run()
+    return queue.saved(working_set), moved._replace(looks_up=run.looks_up)
 
 
 def _events(queue: Queue) -> Iterator[tuple[str, Queue]]:
@@ -143,7 +146,7 @@ def _events(queue: Queue) -> Iterator[tuple[str, Queue]]:
         yield f"{seconds} s pass", queue.at(now + seconds)
     if queue.paused:
         yield "an earlier upkeep's deletion lands", queue.after(c.ForgetLimit(BANK, 86_400))
-        runs = tuple(Run() if run.state == "refused" else run for run in queue.runs)
+        runs = tuple(Run(looks_up=run.looks_up) if run.state == "refused" else run for run in queue.runs)
         yield "the machine reboots", queue._replace(boot=queue.boot + "1", asked_until=0.0, runs=runs)
 
 
@@ -152,7 +155,7 @@ def _moves(queue: Queue) -> Iterator[tuple[str, Queue]]:
         if run.state == "refused":
             after, moved = _park(queue, run)
         elif run.state != "sent" and run.slot <= queue.now:
-            after, moved = _request(queue)
+            after, moved = _request(queue, looks_up=run.looks_up)
         else:
             continue
         yield f"a {run.state} run is {moved.state}", after._replace(runs=tuple(sorted((moved, other))))
@@ -175,9 +178,12 @@ def _check(queue: Queue) -> None:
     _promise(max(slots, default=0) <= free.now + 3, "a run stays parked after the pause")
 
 
-def search(events: int) -> tuple[int, str]:
-    """Return the number of states, and the first broken promise with a shortest trace."""
-    found = [Queue(events)]
+def search(events: int, *, looks_up: bool = False) -> tuple[int, str]:
+    """Return the number of states, and the first broken promise with a shortest trace.
+
+    With ``looks_up``, one of the runs wants a look-up in place of a request.
+    """
+    found = [Queue(events, runs=(Run(), Run(looks_up=looks_up)))]
     traces: dict[Queue, tuple[str, ...]] = {found[0]: ()}
     for queue in found:
         try:

@@ -77,6 +77,8 @@ def _stops_hold(before: Rows, command: Any, outcome: Any, after: Rows) -> str:
     if isinstance(command, c.StartEffect | c.CountLookUp) and outcome[0] != "refused" and before.stop:
         if before.stop == BY_OPERATOR or before.limited:
             return "a request or a look-up starts while its destination is paused"
+        if isinstance(command, c.CountLookUp):
+            return "a look-up uses up the probe" if after.limited else ""
         return "" if after.limited else "a probe starts without the next pause"
     if isinstance(command, c.EndAttempt) and outcome[0] == "moved" and command.wait and command.wait.stopped:
         if after.row().waiting is not None and not after.stop:

@@ -19,13 +19,18 @@ def in_the_queue() -> str:
     return search(3)[1]
 
 
+def beside_a_look_up() -> str:
+    return search(3, looks_up=True)[1]
+
+
 def in_a_call() -> str:
     return Search(STOPPED).run().broken
 
 
 PLANTED = [
     (rules.forget, "drop operand 2", in_the_queue, "a request starts during an operator's pause"),
-    (rules.count, "drop operand 12", in_the_queue, "a probe starts before its pause is over"),
+    (rules.count, "skip if 3", in_the_queue, "a probe starts before its pause is over"),
+    (rules.count, "drop operand 12", beside_a_look_up, "a request waits for nothing"),
     (rules.slow_down, "drop assignment 1", in_the_queue, "a requested pause is shortened"),
     (rules.note_outage, "drop operand 2", in_the_queue, "a request waits for nothing"),
     (rules.is_down, "drop operand 2", in_the_queue, "a sender is told wrongly whether it probes"),
@@ -43,6 +48,10 @@ def test_no_order_of_four_events_breaks_a_promise() -> None:
     states, broken = search(4)
     assert not broken, broken
     print(f"{states:,} states")
+
+
+def test_no_order_of_three_events_breaks_a_promise_beside_a_look_up() -> None:
+    assert not beside_a_look_up()
 
 
 @pytest.mark.parametrize(("function", "operator", "explore", "promise"), PLANTED, ids=range(len(PLANTED)))
