@@ -42,7 +42,7 @@ from effectlog._tools.operator.formats import (
     totals,
     why_replayed,
 )
-from effectlog._tools.operator.run_notes import notes_about, status_of, stretches, wait_of
+from effectlog._tools.operator.run_notes import namer, notes_about, status_of, stretches, wait_of
 from effectlog._tools.operator.undo_progress import Progress, progress_of
 from effectlog._tools.operator.words import explained, value_text
 from effectlog.cli.approvals import question_lines
@@ -86,14 +86,16 @@ def show(
             return View(text, text, final=ended)
         rows = {row.key: StoredDoubt(stored.row, row) for row in stored.effects}
         open_ones = [rows[effect.key] for effect in record.effects if effect.in_doubt]
-        doubts = [doubt_record(doubt, service) for doubt in open_ones]
+        doubts = [doubt_record(doubt, service, stored.attempts) for doubt in open_ones]
         wait = await wait_of(service, record, short_id)
         now = await status_of(service, record, short_id)
         undo = await progress_of(service, stored)
         step = next_step(await situation_of(service, stored))
         if (trace := trace_id_of(stored)) and not is_sampled(stored):
             trace += " (not sampled)"
-        around = _RunContext(wait, now, trace, step, undo)
+        joined = [mark.key for mark in record.marks if mark.kind is MarkKind.RESULT]
+        related = [*filter(None, [record.parent_id]), *(joined if whole else joined[-2 * _NEWEST :])]
+        around = _RunContext(wait, now, trace, step, undo, await namer(service, related, str))
         open_to_answers = [row for row in stored.effects if row.unsettled or row.value_missing]
         effects = [(record.task, row.name) for row in open_to_answers]
         commands = await suggested(log, effects, cli.pasteable_store(), modules)
@@ -103,7 +105,7 @@ def show(
     cli.show(look, watch=watch)
 
 
-_TREE = (Column("RUN"), Column("STATE"), Column("TASK", flexible=True), Column("NOTE", flexible=True))
+_TREE = (Column("RUN"), Column("STATE"), *(Column(title, flexible=True) for title in ("TASK", "KEY", "NOTE")))
 
 
 async def _view_tree(service: RunService, run_id: str, *, as_json: bool) -> View:
@@ -117,10 +119,10 @@ async def _view_tree(service: RunService, run_id: str, *, as_json: bool) -> View
         text = dumps([run_summary(run) for _, run in found])
         return View(text, text, final=final)
     notes = await notes_about(service, [run for _, run in found], short_id)
-    rows = [
-        ("· " * depth + short_id(run.row.id), run.row.state, run.row.task, notes.about(run))
-        for depth, run in found
-    ]
+    rows = []
+    for depth, run in found:
+        key = run.idempotency_key or "-"
+        rows.append(("· " * depth + short_id(run.row.id), run.row.state, run.row.task, key, notes.about(run)))
     return View(table(_TREE, rows), (found, notes), final=final)
 
 
@@ -137,6 +139,8 @@ class _RunContext(Struct, frozen=True):
     trace: str | None
     step: NextStep
     undo: Progress | None
+    named: Callable[[str], str]
+    """Adds the key to the id of its parent, or of a run that it has joined."""
 
 
 def _described(
@@ -149,7 +153,7 @@ def _described(
     whole: bool,
 ) -> str:
     """Format the run as text. Unless ``whole`` is set, long tables show only totals, open and recent rows."""
-    parts = ["\n".join(_head(record, around)), *_history(record, whole=whole)]
+    parts = ["\n".join(_head(record, around)), *_history(record, around.named, whole=whole)]
     questions = [question for question in record.questions if question.open]
     most = len(doubts) + len(questions) if whole else _NEWEST
     parts += ["\n".join(doubt_lines(doubt, commands, around.step)) for doubt in doubts[:most]]
@@ -190,7 +194,7 @@ def _head(record: RunRecord, around: _RunContext) -> Iterator[str]:
         ("undo", around.undo and around.undo.text),
         ("key", record.idempotency_key),
         ("correlation", record.correlation_id),
-        ("parent", record.parent_id),
+        ("parent", record.parent_id and around.named(record.parent_id)),
         ("trace", around.trace),
         ("created", f"{moment(record.created_at)} ({ago(record.created_at)})"),
         ("due", f"{moment(record.due_at)} ({ago(record.due_at)})" if record.state == "pending" else None),
@@ -252,7 +256,7 @@ _MARKS = (
 )
 
 
-def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
+def _history(record: RunRecord, named: Callable[[str], str], *, whole: bool) -> Iterator[str]:
     """Yield a table for each kind of record in the run, then the decisions and evidence for its effects."""
 
     def recent[T](rows: Sequence[T], is_open: Callable[[T], bool] = lambda _: False) -> Sequence[T]:
@@ -267,11 +271,12 @@ def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
     latest = stretches(record.attempts)[-_NEWEST:] if is_long else attempts
     effects = recent(record.effects, lambda one: one.state is EffectState.STARTED or bool(one.followed_by))
     closed = [question for question in record.questions if not question.open]
+    marks = (_mark(mark, named) for mark in recent(record.marks))
     answers = (question.answer or "void" for question in closed)
     for noun, columns, rows, shown, states in (
         ("attempt", _ATTEMPTS, attempts, map(_attempt, latest), map(_outcome, record.attempts)),
         ("effect", _EFFECTS, record.effects, map(_effect, effects), map(effect_state, record.effects)),
-        ("mark", _MARKS, record.marks, map(_mark, recent(record.marks)), (m.kind for m in record.marks)),
+        ("mark", _MARKS, record.marks, marks, (mark.kind for mark in record.marks)),
         ("approval", _APPROVALS, closed, map(_approval, recent(closed)), answers),
     ):
         cells = list(shown)
@@ -322,10 +327,10 @@ def _effect(effect: EffectRecord) -> tuple[object, ...]:
     return effect.key, effect_state(effect), effect.requests, effect.attempt, started, outcome
 
 
-def _mark(mark: MarkRecord) -> tuple[object, ...]:
+def _mark(mark: MarkRecord, named: Callable[[str], str]) -> tuple[object, ...]:
     value = moment(mark.value) if isinstance(mark.value, datetime) else _value_text(mark.value)
     shown = "" if mark.kind is MarkKind.OVER else value
-    return mark.key, explained(mark.kind), moment(mark.at), mark.by, shown
+    return named(mark.key), explained(mark.kind), moment(mark.at), mark.by, shown
 
 
 def _approval(question: QuestionRecord) -> tuple[object, ...]:

@@ -10,7 +10,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from effectlog._base.model import LimitRecord, RunState
+from effectlog._base.model import RUN_ID, LimitRecord, RunState
 from effectlog._base.printable import counted, moment, one_line
 from effectlog._tools.doctor.examination import Health, PendingFacts, examine
 from effectlog._tools.doctor.new_code import compare, missing_keys
@@ -41,6 +41,7 @@ _PENDING = (
     Column("A LIVE WORKER KNOWS IT"),
     Column("NOTE", flexible=True),
 )
+_KEYS = (Column("RUN NAMED ABOVE"), Column("KEY", flexible=True))
 _WORKERS = (
     Column("WORKER", flexible=True),
     Column("PID", right=True),
@@ -125,7 +126,10 @@ def _report(found: Health) -> str:
     count = len(found.problems)
     verdict = f"{counted(count, 'problem') if count else 'nothing'} need{'' if count > 1 else 's'} a person"
     counts = " · ".join(f"{state} {found.states.get(state, 0):,}" for state in RunState)
-    parts = [verdict, *map(_problem, found.problems), *map(one_line, found.remarks), f"{'runs':<14}{counts}"]
+    parts = [verdict, *map(_problem, found.problems), *map(one_line, found.remarks)]
+    if named := sorted(found.run_keys.keys() & {match[0] for match in RUN_ID.finditer(" ".join(parts))}):
+        parts.append(table(_KEYS, [(run_id, found.run_keys[run_id]) for run_id in named]))
+    parts.append(f"{'runs':<14}{counts}")
     if found.pending:
         parts.append(table(_PENDING, [_pending(row) for row in found.pending]))
     parts.append(table(_WORKERS, [_worker(row) for row in found.workers]) if found.workers else "no workers")

@@ -28,7 +28,7 @@ def test_no_view_reads_the_parents_records_for_a_child(store: str) -> None:
     } == {}
     assert found["show --tree"].queries.total() < 20
     for name in ("show PARENT", "parent's page"):
-        assert found[name].queries["load_runs"] == 1, name
+        assert found[name].queries["load_attempts"] == 1, name
 
 
 @effect(key="refund")

@@ -58,7 +58,7 @@ async def test_the_parent_names_the_doubt_that_it_waits_for_and_the_whole_tree_i
                 await eventually(run.record, lambda record: record.state is RunState.WAITING)
                 # The parent can park before the worker claims the other child, and a drain claims nothing.
                 await (await log.find_run(charge_order, "charge:8")).result()
-        told = f"2 runs; charge:7 of run {held[0].id} is in doubt"
+        told = f"1 of 2 runs; charge:7 of run {held[0].id} (charge:7) is in doubt"
         assert f"waits for {told}" in there.inside("runs", "--state", "waiting").out
         assert told in there.inside("show", run.id).out
         assert held[0].id in there.inside("show", run.id, "--json").json["waiting"]["run_ids"]

@@ -72,7 +72,7 @@ SAMPLED_ON_POSTGRES = """
     cli ui web _tools system/test_ordinary_day.py _core/attempt _core/decorators _core/keys
     _core/client_errors _core/sending_keys
     _core/effects/test_*.py _core/effects/beside _core/effects/doubt _core/effects/waits _core/features
-    _core/effects/determinism system/patient system/test_advice.py
+    _core/effects/determinism system/patient system/test_advice.py system/test_payouts.py
 """
 """These test code that is the same for both stores. The gate runs a fifth of their cases on PostgreSQL."""
 NEEDS = {"postgres", "framework", "browser", "history", "slow", "long", "nightly", "timed", "paced"}

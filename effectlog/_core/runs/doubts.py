@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from enum import Enum
@@ -23,7 +23,7 @@ from effectlog._base.model import (
 )
 from effectlog._base.validation import encode_cursor
 from effectlog._core.decorators.registry import effects_named
-from effectlog._core.effects.doubt_policy import past_horizon, stored_contract
+from effectlog._core.effects.doubt_policy import last_look_up_error, past_horizon, stored_contract
 from effectlog._core.effects.sent_keys import keys_were_supplied
 from effectlog._core.runs.find import moment_of
 from effectlog._core.runs.records import codec_warning, effect_record, is_in_doubt
@@ -34,7 +34,7 @@ from effectlog.codec import decode_to_show
 from effectlog.codec.convert import as_floats
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.store.protocol import RunFilter
-from effectlog.store.rows import EffectRow, Place, StoredDoubt, StoredRun
+from effectlog.store.rows import AttemptRow, EffectRow, Place, StoredDoubt, StoredRun
 from effectlog.store.rules.effects import is_answered
 
 # --- Listing doubts and choices -----------------------------------------------------------------------------
@@ -113,10 +113,19 @@ async def doubts(
         after = found[-1].place
 
 
-def doubt_record(doubt: StoredDoubt, log: RunService) -> DoubtRecord:
+async def doubt_records(log: RunService, found: Sequence[StoredDoubt]) -> list[DoubtRecord]:
+    """Build the records. Once a run is due or running, only its attempts have the last look-up's error."""
+    resumed = {one.run.id for one in found if one.effect.policy is Policy.LOOK_UP and not one.run.waiting}
+    runs = await log.engine.read(log.engine.reads.get_without_values([*resumed])) if resumed else []
+    attempts = {run.row.id: run.attempts for run in runs}
+    return [doubt_record(one, log, attempts.get(one.run.id, ())) for one in found]
+
+
+def doubt_record(doubt: StoredDoubt, log: RunService, attempts: Sequence[AttemptRow] = ()) -> DoubtRecord:
     run, effect, clock = doubt.run, doubt.effect, log.engine.store.clock
     contract = contract_of(effect)
     resumes = run.state in _ACTIVE_STATES and effect.policy is not Policy.HOLD
+    look_error = run.error if run.waiting else last_look_up_error(effect, attempts)
     return DoubtRecord(
         place=encode_cursor(doubt.place),
         run_id=run.id,
@@ -128,7 +137,7 @@ def doubt_record(doubt: StoredDoubt, log: RunService) -> DoubtRecord:
         first_request=utc(first_sent(effect)),
         may_be_alive=effect.executing,
         next_look=utc(run.due_at) if resumes else None,
-        look_error=run.error if run.waits_for_doubt else None,
+        look_error=look_error if run.waits_for_doubt or effect.policy is Policy.LOOK_UP else None,
         repeat=None if contract is None else _REPEAT[contract.on_repeat],
         how_to_ask=None if contract is None else contract.look_up,
         source=None if contract is None else contract.source,
@@ -156,7 +165,10 @@ _REPEAT = {
 def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> Iterator[DoubtChoice]:
     means = "it happened: the run uses the result that you enter"
     yield DoubtChoice("applied", means, safe=True, safe_until=None, because="nothing is sent")
-    if needs_call := doubt.run.needs_call:
+    needs_call, succeeded = doubt.run.needs_call, doubt.run.state is RunState.SUCCEEDED
+    if succeeded:
+        means = "it did not happen: the run has succeeded and never sends it, so make up for it first"
+    elif needs_call:
         means = "it did not happen: the next call sends it again, and keeps its operation id"
     elif doubt.run.state.ended:
         means = "it did not happen: it is sent again only if you then retry the run"
@@ -166,7 +178,7 @@ def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> 
     until = None if danger else _end_of_horizon(doubt.effect, contract)
     because = danger or "the destination recognises a repeat"
     yield DoubtChoice("not_applied", means, safe=not danger, safe_until=until, because=because)
-    if contract is None or not contract.deduplicates:
+    if succeeded or contract is None or not contract.deduplicates:
         return
     if needs_call or contract.failure_rule != "forgotten":
         means = "it failed, and the destination remembers the failure: it is sent under a new operation id"

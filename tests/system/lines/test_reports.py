@@ -57,7 +57,7 @@ async def test_each_tool_leads_to_the_decision_that_frees_the_line(log, terminal
         advice = re.search(
             f"2 runs of turn wait in line behind run {front.id}, .*?{person}: '(.*?)'", text_of(doctor)
         )
-        assert ("In a loop" in doctor.out) == inner
+        assert ("enqueue each order" in doctor.out) == inner
         for path in ("/", f"/runs/{last.id}", "/runs?state=waiting"):
             html = await page(log, path)
             assert (f'/runs/{front.id}"' in html or front.id[-8:] in html, person in html) == (True, True)

@@ -69,4 +69,5 @@ async def test_a_ring_whose_workers_died_before_they_saw_it_is_named(
         assert set(found.ring) == {first.id, second.id}
         assert any("wait for each other" in problem for problem in found.problems)
         shown = await asyncio.to_thread(CliRunner().invoke, command_line, ["show", first.id, "--store", url])
-        assert f"deadlocked: run {second.id} waits for this one" in shown.output
+        key = found.run_keys[second.id]
+        assert f"deadlocked: run {second.id} ({key}) waits for this one" in shown.output
