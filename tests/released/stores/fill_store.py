@@ -58,6 +58,7 @@ UNDER_DEFAULTS = {
     app.stops_tracking: ("untracked-waiting",),
     app.has_its_argument_written: ("written-waiting", "written-held"),
     app.quotes_a_secret: ("concealed-waiting",),
+    app.tells_of_its_hold: ("told-held",),
     app.bills: ("chosen-failed",),
 }
 """The last word of an order is the state in which it is left. A retried run has failed before."""

@@ -107,7 +107,7 @@ ENDS = {
     "concealed-waiting": "True",
     "logins-failed": "'paid logins-failed'",
     "bare-waiting": "'ch_bare-waiting'",
-    **{f"{kind}-held": f"'wired {kind}-held'" for kind in ("over", "careful", "warned")},
+    **{f"{kind}-held": f"'wired {kind}-held'" for kind in ("over", "careful", "warned", "told")},
     **{
         f"{kind}-{state}": result.format(f"{kind}-{state}")
         for kind, result, states in [
@@ -171,7 +171,7 @@ def test_a_known_key_returns_its_stored_run_and_a_purged_key_makes_a_new_one(sto
         runs = log.list_runs(limit=10_000)
         for run in runs:
             key = run.idempotency_key
-            if key is not None and not key.startswith(("event-", "dead:", "tick:", "lent-")):
+            if key is not None and not key.startswith(("event-", "dead:", "held:", "tick:", "lent-")):
                 args = log.get_run(run.id).record().args
                 args = {"order": key} if key.startswith("chosen") else args  # Its day was a default.
                 token = app.tenant.set("acme" if key.startswith("acme") else "default")
