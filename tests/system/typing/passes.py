@@ -9,15 +9,18 @@ from typing import Any, LiteralString, TypedDict, assert_type
 from effectlog import (
     Destination,
     EffectLog,
+    EffectLogError,
     Retry,
     Run,
     RunRecord,
     RunSummary,
     Task,
     Unknown,
+    blocking,
     current_log,
     durable_task,
     effect,
+    join,
 )
 from effectlog.sync import SyncRun
 from effectlog.testing import CountingDestination, MovableClock
@@ -278,3 +281,10 @@ def policies_that_are_not_literals(policy: str, written: LiteralString, options:
     effect("charge", in_doubt=policy)
     effect("charge", in_doubt=written)
     effect("charge", **options)
+
+
+async def joins(runs: list[Run[str]], sync_runs: list[SyncRun[str]]) -> None:
+    assert_type(await join(runs), list[str])
+    assert_type(await join(runs, return_exceptions=True), list[str | EffectLogError])
+    assert_type(blocking.join(sync_runs), list[str])
+    assert_type(blocking.join(sync_runs, return_exceptions=True), list[str | EffectLogError])
