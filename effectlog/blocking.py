@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Literal, overload
+from typing import TYPE_CHECKING, Literal, overload
 
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.waits import sleep_blocking as sleep
@@ -21,7 +21,9 @@ __all__ = ["join", "sleep", "sleep_until"]
 def join[R](runs: Iterable[SyncRun[R]], *, return_exceptions: Literal[False] = False) -> list[R]: ...
 @overload
 def join[R](runs: Iterable[SyncRun[R]], *, return_exceptions: bool) -> list[R | EffectLogError]: ...
-def join(runs: Iterable[SyncRun[Any]], *, return_exceptions: bool = False) -> list[Any]:
+def join[R](
+    runs: Iterable[SyncRun[R]], *, return_exceptions: bool = False
+) -> list[R] | list[R | EffectLogError]:
     """Blocking version of ``effectlog.join``, for the runs that ``log.sync`` returns."""
     # Imported lazily, so that a module that only declares tasks does not load the worker code.
     from effectlog._core.runs.run import all_of, joined, result_or_error, results_in_attempt  # noqa: PLC0415
