@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from tempfile import TemporaryDirectory
 from uuid import uuid4
@@ -48,15 +48,44 @@ def statements(dialect: str, schema: str, runs: int) -> list[str]:
     ]
 
 
+FIRST_ORDER = 1_000_001
+ORDERS = """
+INSERT INTO {schema}runs (id, task, state, attempt, due_at, created_at, finished_at, scope, idempotency_key, args)
+SELECT {run_id}, 'shop.sell', 'succeeded', 1, {start} + n, {start} + n, {start} + n, 'task:shop.sell',
+       'order:' || (n + {skipped}), CAST('{{"order":1}}' AS {blob})
+FROM {numbers}"""
+ORDER_KEYS = """
+INSERT INTO {schema}idempotency_keys (scope, idempotency_key, fingerprints, run_ids)
+SELECT scope, idempotency_key, '{{"": "run"}}', '["' || id || '"]' FROM {schema}runs"""
+
+
+def orders(dialect: str, schema: str, runs: int) -> list[str]:
+    """What fills a store with succeeded runs, one a second, with the keys order:1000001 and so on."""
+    if dialect == "postgresql":
+        blob, run_id = (
+            "bytea",
+            "('0190' || lpad(to_hex(n), 8, '0') || substr(md5(n::text), 1, 20))::uuid::text",
+        )
+    else:
+        tail = "printf('%03x-8%03x-%012x', random() & 4095, random() & 4095, random() & 0xffffffffffff)"
+        blob, run_id = "BLOB", f"printf('0190%04x-%04x-7', n >> 16, n & 65535) || {tail}"
+    given = {"start": time.time() - runs, "skipped": FIRST_ORDER - 1, "run_id": run_id, "blob": blob}
+    numbers = NUMBERS[dialect].format(runs=runs)
+    return [ORDERS.format(schema=schema, numbers=numbers, **given), ORDER_KEYS.format(schema=schema)]
+
+
+type Fill = Callable[[str, str, int], list[str]]
+
+
 @asynccontextmanager
-async def on_sqlite(runs: int) -> AsyncIterator[str]:
+async def on_sqlite(runs: int, fill: Fill = statements) -> AsyncIterator[str]:
     """A file with that many runs."""
     with TemporaryDirectory() as folder:
         url = f"{folder}/runs.db"
         async with EffectLog(url):
             pass
         with sqlite3.connect(url) as connection:
-            for statement in statements("sqlite", "effectlog_", runs):
+            for statement in fill("sqlite", "effectlog_", runs):
                 connection.execute(statement)
         connection.execute("ANALYZE")
         connection.close()
@@ -64,7 +93,7 @@ async def on_sqlite(runs: int) -> AsyncIterator[str]:
 
 
 @asynccontextmanager
-async def on_postgres(server: str, runs: int) -> AsyncIterator[str]:
+async def on_postgres(server: str, runs: int, fill: Fill = statements) -> AsyncIterator[str]:
     """A database with that many runs, on this server."""
     name = f"effectlog_{uuid4().hex}"
     own = await asyncpg.connect(server)
@@ -73,7 +102,7 @@ async def on_postgres(server: str, runs: int) -> AsyncIterator[str]:
     async with EffectLog(url):
         pass
     connection = await asyncpg.connect(url)
-    for statement in statements("postgresql", "effectlog.", runs):
+    for statement in fill("postgresql", "effectlog.", runs):
         await connection.execute(statement)
     await connection.execute("VACUUM ANALYZE")
     await connection.close()

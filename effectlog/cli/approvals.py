@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 import click
@@ -11,6 +11,7 @@ from effectlog._base.model import QuestionRecord, RunState
 from effectlog._base.printable import counted, effect_command, moment, one_line, printable, shell_word, shown
 from effectlog._tools.operator.alike import alike, approve_each, is_undeclared
 from effectlog._tools.operator.formats import ago
+from effectlog._tools.operator.run_keys import keys_of
 from effectlog.cli.command import Invocation, command
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import after_option, id_value, limit_option
@@ -24,12 +25,17 @@ from effectlog.log import EffectLog
 @after_option
 def questions(cli: Invocation, limit: int, after: str | None) -> None:
     """List open approval questions across all runs, oldest first, with commands to answer them."""
-    found = cli.read(lambda log: log.list_questions(limit=limit, after=after))
+
+    async def look(log: EffectLog) -> tuple[list[QuestionRecord], dict[str, str | None]]:
+        found = await log.list_questions(limit=limit, after=after)
+        return found, await keys_of(log.run_service, (question.run_id for question in found))
+
+    found, keys = cli.read(look)
     if cli.as_json:
         echo(dumps(found))
     else:
         option = cli.pasteable_store()
-        blocks = ("\n".join(question_lines(question, option, with_run=True)) for question in found)
+        blocks = ("\n".join(question_lines(question, option, keys)) for question in found)
         echo("\n\n".join(blocks) or "no open questions")
     if len(found) == limit:
         more = f"add --after {shell_word(found[-1].place)}"
@@ -114,11 +120,18 @@ def reject(cli: Invocation, **given: Any) -> None:
     _answer(cli, "reject", **given)
 
 
-def question_lines(question: QuestionRecord, store: str, *, with_run: bool = False) -> Iterator[str]:
-    """Yield the question's text, details and answer commands. ``store`` is their ``--store`` option."""
+def question_lines(
+    question: QuestionRecord, store: str, keys: Mapping[str, str | None] | None = None
+) -> Iterator[str]:
+    """Yield the question's text, details and answer commands. ``store`` is their ``--store`` option.
+
+    With ``keys``, which maps run ids to run keys, it names the run too.
+    """
     yield f"TO APPROVE  {one_line(question.effect_key)}"
-    if with_run:
+    if keys is not None:
         yield f"  run            {question.run_id}"
+        if key := keys.get(question.run_id):
+            yield f"  run key        {one_line(key)}"
     for line in printable(question.text).splitlines():
         yield f"  {line}"
     if question.not_shown:

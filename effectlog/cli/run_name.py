@@ -10,14 +10,16 @@ from typing import Any
 
 import click
 
-from effectlog._base.printable import one_line, shown
+from effectlog._base.printable import one_line, shell_word, shown
 from effectlog._core.runs.find import run_filter, unknown_task
 from effectlog._core.runs.purged import kept_keys
 from effectlog._core.runs.service import RunService
-from effectlog._tools.operator.run_search import check_key, run_id_of
+from effectlog._tools.operator.run_search import check_key, matches_of, run_id_of
 from effectlog.cli.output import Failure, echo
+from effectlog.store.from_url import store_flag
 
 _LISTED = 20
+_SIMILAR = 10
 _SELECTORS = (
     *("--key", "--task", "--correlation", "--parent", "--state", "--error", "--message", "--since"),
     *("--until", "--before", "--older-than", "--destination", "--effect", "--question", "--if-requests"),
@@ -84,18 +86,33 @@ class RunName:
             return next(iter(found))
         if not found:
             await check_key(service, self.key)
-            raise Failure((self.task and await unknown_task(service, self.task)) or self.missing())
+            unknown = self.task and await unknown_task(service, self.task)
+            raise Failure(unknown or await no_such_key(service, self.key or "", self.task))
         for run_id, (task, state) in list(found.items())[:_LISTED]:
             echo(f"{run_id}  {state:<9}  {one_line(task)}", err=True)
         many = f"more than {_LISTED}" if len(found) > _LISTED else len(found)
         how = "add --task TASK, or give" if len({task for task, _ in found.values()}) > 1 else "give"
         raise Failure(f"{many} runs have the key {shown(self.key)}, so nothing was done; {how} the run's id")
 
-    def missing(self) -> str:
-        return (
-            f"no run{f' of {self.task}' if self.task else ''} has the key {shown(self.key)}; it may have been "
-            "purged or erased. --key takes a run's whole key, not an effect's; 'effectlog runs' lists the runs"
+
+async def no_such_key(log: RunService, key: str, task: str | None = None, before: str | None = None) -> str:
+    """Say that no run has this key, and name the keys of which it is a part."""
+    found = await matches_of(log, key, _SIMILAR, before)
+    text = f"no run{f' of {task}' if task else ''} has the key {shown(key)}"
+    if found.keys:
+        keys = ", ".join(f"{shown(one)} of run {run_id}" for run_id, one in found.keys.items())
+        text += f". --key takes a whole key, and these contain it: {keys}"
+    elif not (found.purged or found.before):
+        text += "; it may have been purged or erased. --key takes a run's key, not an effect's"
+    for run_id, one in found.purged.items():
+        text += f". Run {run_id} with the key {shown(one)} was purged or erased"
+    if found.before:
+        why = (
+            "The search for a part of a key was cut short" if found.cut_short else "More keys may contain it"
         )
+        again = f"--key={shell_word(key)} --before {found.before}{store_flag(log.engine.store.name)}"
+        text += f". {why}. To search the older runs: effectlog runs {again}"
+    return text
 
 
 def run_options(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -785,7 +785,7 @@ class TestInEachStore:
         run, other = (one.id for one in log.list_runs())
         listed = command("runs", "--correlation", "Bo <BO@example.com>")
         assert (run in listed, other in listed) == (True, False)
-        assert run in str(page("runs", "find=bo@example.com")["headers"])
+        assert run.encode() in page("runs", "find=bo@example.com")["content"]
         shown = page(f"runs/{run}")["content"]
         assert (b"seven days" in shown, b"A link" in shown) == (True, False)
         command("erase", "--correlation", "bo@example.com", "--yes")

@@ -94,11 +94,11 @@ def test_a_worker_with_six_m_works_and_purges_nothing(ended, retention, purges):
 
 def test_a_short_text_or_a_key_cancels_no_run_by_its_id(shop):
     run = enqueued(shop)
-    assert "at least 4 characters" in shop.inside("cancel", run[-3:]).err
+    assert "give the run's whole id" in shop.inside("cancel", run[-3:]).err
     for length in (1, 6):
         keyed = enqueued(shop, run[-length:])
         done = shop.inside("cancel", run[-length:])
-        assert (done.code, run in done.err, f"key of run {keyed}" in done.err) == (1, True, True)
+        assert (done.code, run in done.err, f"of run {keyed}" in done.err) == (1, True, True)
     assert set(states(shop)) == {"pending"}
 
 

@@ -74,7 +74,7 @@ async def test_show_follows_an_undo_from_its_request_to_its_end(terminal) -> Non
         assert terminal.inside("undo", run_id).code == 2  # It needs a name.
         begun = terminal.inside("undo", run_id[-8:], "--by", "ann")
         (child,) = await log.list_runs(parent_id=run_id)
-        assert begun.out == f"run {run_id} is being undone by run {child.id}\n"
+        assert begun.out == f"run {run_id} is being undone by run {child.id} (run key T-1 of {run_id[-8:]})\n"
         assert "Start a worker that imports the task" in begun.err
         assert "being undone; LookupError" in terminal.inside("runs").out
         assert "Its undo has begun" in " ".join(terminal.inside("doctor").out.split())
