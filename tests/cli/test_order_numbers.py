@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 
 import pytest
-from support.orders import erased, orders
+from support.chosen_ids import erased, orders
 
 from effectlog._tools.operator import run_search
 from effectlog.store.sql import reads

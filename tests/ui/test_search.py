@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 import pytest
-from support.orders import erased, orders
+from support.chosen_ids import erased, orders
 from support.page_shop import greet
 
 from effectlog import EffectLog
