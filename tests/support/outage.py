@@ -75,7 +75,8 @@ class Outage:
     def plan(self, content: str | bytes, *options: str) -> dict[str, Any]:
         """The plan, with results and reasons by the number of their invoice."""
         done = self.run(content, *options, "--json")
-        assert done.code == 0, done.err
+        assert done.out, done.err
+        assert done.code == bool(done.json["paid_twice"] or done.json["missing"])
         return done.json | {
             part: {int(one["effect"][4:]): one.get("result", one["because"]) for one in done.json[part]}
             for part in ("applied", "not_applied", "left")

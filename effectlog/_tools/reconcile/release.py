@@ -52,7 +52,7 @@ async def plan_release(log: RunService, chosen: Selection, on_doubt: Callable[[]
         if not chosen.takes(doubt):
             continue
         if why := await _why_left(log, doubt, chosen):
-            left.append(Note(run.id, effect.key, why))
+            left.append(Note(run.id, effect.key, why, doubt.idempotency_key))
             continue
         error = error_line(effect.error)[:_LONGEST_ERROR] or "no response was recorded"
         answers.append(Answer(run.id, effect.key, effect.version, applied=False, value=None, because=error))

@@ -12,8 +12,9 @@ from support.terminal import Done, Terminal
 
 from effectlog import Applied, EffectLog, Retry, durable_task, effect
 from effectlog._core.runs.doubts import DoubtFilter
+from effectlog._tools.reconcile.export import Export
 from effectlog._tools.reconcile.plan import Wanted
-from effectlog._tools.reconcile.reconcile import Recorded, make_plan, read_journal, record
+from effectlog._tools.reconcile.reconcile import Recorded, ids_of, make_plan, read_doubts, record
 
 
 class LostError(Exception):
@@ -52,8 +53,10 @@ async def test_answers_are_for_the_rows_that_the_plan_saw(
         ids = await enqueue(log, until, 4)
         (export := tmp_path / "export.csv").write_bytes(export_of(ids))
         wanted = Wanted(value_column="id")
-        journal = await read_journal(log.run_service, DoubtFilter("bank/v1"), wanted)
-        plan = make_plan(journal, [str(export)], "reference", wanted)
+        which = DoubtFilter("bank/v1")
+        doubts = await read_doubts(log.run_service, which, wanted)
+        lines = Export([str(export)], ["reference", "id"], doubts=ids_of(doubts))
+        plan, _ = await make_plan(log.run_service, which, doubts, lines, wanted)
         answers = sorted(plan.answers, key=lambda answer: answer.value)  # The runs began side by side.
         assert [answer.value for answer in answers] == [1, 2, 3], "numbers, as it returns"
         await log.resolve(operation_id=ids[2], answer=Applied(99), by="webhook")
