@@ -15,10 +15,11 @@ from effectlog._base.model import EffectState
 from effectlog._base.printable import counted, moment
 from effectlog._core.runs.doubts import contract_name, contract_of
 from effectlog._tools.reconcile.columns import Payment, may_agree, return_words, sign
-from effectlog._tools.reconcile.export import Export, Line, scratch
+from effectlog._tools.reconcile.export import Export, Line
 from effectlog._tools.reconcile.plan import LOST_ID, SHORTEST_SETTLE, Note, Wanted, Window
 from effectlog.clock import utc
 from effectlog.store.rows import EffectRow
+from effectlog.store.scratch import Scratch
 
 MOST_NAMED = 1000
 """Maximum number of effects in each list of a report. A wrong period could otherwise name the whole store."""
@@ -48,7 +49,9 @@ class Audit:
         self._export, self._wanted = export, wanted
         self._notes: dict[str, list[Note]] = defaultdict(list)
         self._counts, self._parameters = Counter[str](), set[str]()
-        self._payments = scratch(self, "payments (kind, began, ended, due, listed, run, effect, problem)")
+        self._payments = Scratch(8)
+        self._listed = Counter[str]()
+        """How many payments of each effect and account the export has. It covers no other kind."""
 
     def add(self, effect: EffectRow, payment: Payment, lines: list[Line], *, has_lost_id: bool) -> None:
         """Check an effect against the lines that have any of its ids."""
@@ -87,8 +90,8 @@ class Audit:
             effect.started_at if effect.resolved_by and effect.requests == 1 else effect.finished_at or 0.0
         )
         due = ended + max(contract.settle.total_seconds() if contract else 0.0, SHORTEST_SETTLE)
-        row = kind, effect.started_at, ended, due, bool(own), effect.run_id, effect.key, problem
-        self._payments.execute("INSERT INTO payments VALUES (?, ?, ?, ?, ?, ?, ?, ?)", row)
+        self._listed[kind] += bool(own)
+        self._payments.add(ended, effect.started_at, kind, bool(own), due, effect.run_id, effect.key, problem)
 
     def _payments_among(self, lines: list[Line]) -> list[Line]:
         """Drop each line that differs from the others as a fee or a return does, or that repeats another."""
@@ -126,12 +129,11 @@ class Audit:
 
     def report(self, now: float) -> Report:
         """Return the findings, after the last ``add``."""
-        listed = Counter(dict(self._payments.execute("SELECT kind, sum(listed) FROM payments GROUP BY kind")))
+        listed = self._listed
         period, foreign = self._wanted.window or self._period(now), Counter[str]()
         since, until = (period.since, period.until) if period else (0.0, 0.0)
-        rows = self._payments.execute("SELECT * FROM payments WHERE problem IS NOT NULL ORDER BY ended")
-        for kind, began, ended, due, has_line, run_id, key, problem in rows:
-            if not (has_line or (since <= ended and began < until)):
+        for ended, began, kind, has_line, due, run_id, key, problem in self._payments:
+            if not (problem and (has_line or (since <= ended and began < until))):
                 continue
             because = f"it completed {moment(utc(ended))}, and {problem}"
             if listed.total() and not listed[kind]:  # Such as the mails, or another account's charges.
@@ -152,10 +154,9 @@ class Audit:
         The earliest listed payment won't do as its start, because that line may be last month's refund.
         """
         best, lead, start, period = 0, -1, 0.0, None
-        for began, ended, listed in self._payments.execute(
-            "SELECT began, ended, listed FROM payments"
-            " WHERE kind IN (SELECT kind FROM payments WHERE listed) ORDER BY ended"
-        ):
+        for ended, began, kind, listed, *_ in self._payments:
+            if not self._listed[kind]:
+                continue
             if lead < 0:
                 lead, start = 0, began
             lead += 1 if listed else -1
