@@ -58,7 +58,9 @@ def test_messages_are_alike_but_for_numbers_and_ids(first: str, second: str, ali
 
 async def test_only_those_that_say_the_same_are_retried(log: EffectLog) -> None:
     whys = [(f"order A-{number}: gateway answered 502",) for number in range(7)]
-    runs = await log.enqueue_many(pay, [*whys, ("card of order A-1 declined",)])
+    runs = await log.enqueue_many(
+        pay, [*whys, ("card of order A-1 declined",), ("order A-8: gateway answered 401",)]
+    )
     async with log.worker():
         for run in runs:
             await _failed(run)
@@ -66,7 +68,7 @@ async def test_only_those_that_say_the_same_are_retried(log: EffectLog) -> None:
     assert len(found) == 5
     retried = await log.retry_runs(error="GatewayError", message="order X-1: gateway answered 502")
     assert sorted(retried) == sorted(run.id for run in runs[:7])
-    assert [(await run.record()).state for run in runs[6:]] == ["pending", "failed"]
+    assert [(await run.record()).state for run in runs[6:]] == ["pending", "failed", "failed"]
 
 
 async def test_failures_and_counts_are_summed_up_without_reading_each_run(log: EffectLog) -> None:
