@@ -217,7 +217,8 @@ def _traceback(error: ErrorInfo) -> Iterator[str]:
     lines = without_old_advice(error.traceback).rstrip().splitlines()
     if len(lines) > _TRACEBACK_LINES:
         yield f"… {len(lines) - _TRACEBACK_LINES} lines; all of them with --json"
-    yield from (printable(line) for line in lines[-_TRACEBACK_LINES:])
+    # A message may hold a customer's text, which must not pass for this command's advice.
+    yield from (f"| {printable(line)}".rstrip() for line in lines[-_TRACEBACK_LINES:])
 
 
 # --- Tables of its history ----------------------------------------------------------------------------------
