@@ -220,4 +220,5 @@ def ui(cli: Invocation, port: int, read_only: bool, values: bool) -> None:
     def ready(address: str) -> None:
         cli.report({"url": address}, f"open {address}")
 
-    cli.write(lambda log: serve(log, port, read_only=read_only, values=values, ready=ready))
+    with_log = cli.read if read_only else cli.write
+    with_log(lambda log: serve(log, port, read_only=read_only, values=values, ready=ready))

@@ -9,9 +9,10 @@ import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
+import httpx
 import pytest
 from support import APPS
 from support.released_stores import FOLDER, restored
@@ -109,6 +110,37 @@ def test_each_reading_command_reads_a_closed_store(typed, store, tmp_path, files
         assert "compared" in typed("doctor", "--module", "shop_app").out
         assert typed("backup", str(tmp_path / "copy.db")).code == 0
     assert keys(Terminal(tmp_path).inside("runs", "--json", "--store", str(tmp_path / "copy.db")))
+
+
+def test_reconcile_shows_its_plan(typed, store, tmp_path):
+    (export := tmp_path / "export.csv").write_text("id\n1\n")
+    with read_only(store):
+        done = typed(
+            *["reconcile", "--effect", "charge", "--id-column", "id", "--any-status", "--by", "me", "--csv"],
+            str(export),
+        )
+    assert "read-only" not in done.err
+    assert "nothing is in doubt" in done.out + done.err
+
+
+@pytest.mark.slow
+def test_the_read_only_dashboard_follows_a_writer_that_starts_later(store):
+    command = [*UNPRIVILEGED, sys.executable, "-m", "effectlog", "ui", "--read-only", "--port", "0"]
+    with ExitStack() as stack:
+        with read_only(store, files=False):
+            ui = stack.enter_context(
+                subprocess.Popen([*command, "--store", store], stdout=subprocess.PIPE, text=True)
+            )
+            stack.callback(ui.terminate)
+            address = ui.stdout.readline().removeprefix("open ").strip()
+            assert address, "the dashboard did not start"
+            browser = stack.enter_context(httpx.Client(follow_redirects=True, trust_env=False, timeout=30))
+            assert browser.get(address).status_code == 200
+            runs = httpx.URL(address).join("/runs")
+            assert "order:A-1" in browser.get(runs).text
+        with EffectLog(store) as log:
+            log.sync.enqueue(pay, "A-2")
+            assert "order:A-2" in browser.get(runs).text
 
 
 def test_a_writing_command_is_refused_with_the_cause(typed, store):
