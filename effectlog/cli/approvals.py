@@ -11,7 +11,7 @@ from effectlog._base.model import QuestionRecord, RunState
 from effectlog._base.printable import counted, effect_command, moment, one_line, printable, shell_word, shown
 from effectlog._tools.operator.alike import alike, approve_each, is_undeclared
 from effectlog._tools.operator.formats import ago
-from effectlog._tools.operator.run_keys import keys_of
+from effectlog._tools.operator.run_keys import run_keys
 from effectlog.cli.command import Invocation, command
 from effectlog.cli.json_output import dumps
 from effectlog.cli.options import after_option, id_value, limit_option
@@ -26,9 +26,9 @@ from effectlog.log import EffectLog
 def questions(cli: Invocation, limit: int, after: str | None) -> None:
     """List open approval questions across all runs, oldest first, with commands to answer them."""
 
-    async def look(log: EffectLog) -> tuple[list[QuestionRecord], dict[str, str | None]]:
+    async def look(log: EffectLog) -> tuple[list[QuestionRecord], dict[str, str]]:
         found = await log.list_questions(limit=limit, after=after)
-        return found, await keys_of(log.run_service, (question.run_id for question in found))
+        return found, await run_keys(log.run_service, (question.run_id for question in found))
 
     found, keys = cli.read(look)
     if cli.as_json:
@@ -121,7 +121,7 @@ def reject(cli: Invocation, **given: Any) -> None:
 
 
 def question_lines(
-    question: QuestionRecord, store: str, keys: Mapping[str, str | None] | None = None
+    question: QuestionRecord, store: str, keys: Mapping[str, str] | None = None
 ) -> Iterator[str]:
     """Yield the question's text, details and answer commands. ``store`` is their ``--store`` option.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from effectlog._base.model import ScheduleRecord
 from effectlog._base.printable import counted, moment
 from effectlog._tools.operator.formats import ago
-from effectlog._tools.operator.run_keys import keys_of
+from effectlog._tools.operator.run_keys import run_keys
 from effectlog.cli.command import Invocation, command
 from effectlog.cli.json_output import dumps
 from effectlog.cli.output import Column, echo, short_id, table
@@ -28,7 +28,7 @@ def schedules(cli: Invocation) -> None:
     if cli.as_json:
         echo(dumps(found))
     elif found:
-        keys = cli.read(lambda log: keys_of(log.run_service, filter(None, (one.last_run for one in found))))
+        keys = cli.read(lambda log: run_keys(log.run_service, filter(None, (one.last_run for one in found))))
         echo(table(_COLUMNS, [(*_row(one), keys.get(one.last_run or "")) for one in found]))
     else:
         echo("no schedules; a worker stores a schedule for each task with every=")

@@ -80,7 +80,9 @@ def purged_order(terminal):
 def test_erase_finds_a_purged_run_and_frees_its_key_only_with_keep_keys(terminal, choice):
     words = choice.format(run_id := purged_order(terminal)).split()
     listed = terminal.inside("erase", *words, "--keep-keys", "0s")
-    assert listed.out.startswith(f"{run_id} would be erased: erase.sell, succeeded, purged earlier\n")
+    assert listed.out.startswith(
+        f"{run_id} would be erased: erase.sell, succeeded, purged earlier (run key A-1)\n"
+    )
     assert (listed.code, listed.err) == (1, "effectlog: nothing was erased; add --yes\n")
     done = terminal.inside("erase", *words, "--yes", "--json")
     assert (done.code, done.json["erased"]) == (0, [run_id])
