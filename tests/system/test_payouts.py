@@ -193,7 +193,6 @@ async def test_look_ups_leave_the_probe_to_a_payout_after_a_real_outage(log, clo
         await eventually(lambda: down_since(log))
         await all_parked(log)
         bank.transfers = 200
-        # The pause lasts 5 s. With a slot for each look-up, the first payout would wait 12 s more.
         assert await pay_twenty(log, clock, 9) == 20
         assert await down_since(log) is None
     assert set(bank.paid.values()) == {1}

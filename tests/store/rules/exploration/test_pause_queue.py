@@ -65,3 +65,9 @@ def test_a_clock_that_is_set_back_does_not_delay_the_probe() -> None:
     queue = Queue(0).after(c.NoteOutage(BANK, down=True))
     turn = rules.count(queue.at(queue.now - 900).loaded(), c.Limit(BANK), urgent=False)
     assert turn.delay == rules.FIRST_PROBE
+
+
+def test_waiting_look_ups_do_not_delay_the_probe() -> None:
+    look_ups = [c.CountLookUp(c.Limit(BANK), spares_probe=True)] * 300
+    queue = Queue(0).after(c.NoteOutage(BANK, down=True), *look_ups)
+    assert rules.count(queue.loaded(), c.Limit(BANK), urgent=False).delay == rules.FIRST_PROBE
