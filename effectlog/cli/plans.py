@@ -46,7 +46,7 @@ def apply_plan(cli: Invocation, found: Plan, plan_id: str, *, by: str, source: s
 
 def section(title: str, notes: Iterable[Answer | Note]) -> Iterator[str]:
     lines = [
-        f"  {one_line(note.key)} of run {note.run_id}: {one_line(note.because)}{_result(note)}"
+        f"  {one_line(note.key)} of run {_run(note)}: {one_line(note.because)}{_result(note)}"
         for note in notes
     ]
     if lines:
@@ -54,15 +54,20 @@ def section(title: str, notes: Iterable[Answer | Note]) -> Iterator[str]:
         yield from lines
 
 
+def _run(note: Answer | Note) -> str:
+    return f"{note.run_id} (key {shown(note.run_key)})" if note.run_key else note.run_id
+
+
 def _result(note: Answer | Note) -> str:
     """Format the result that will be recorded, so that the operator can spot a wrong ``--value-column``."""
     return f", and the result is {shown(note.value)}" if isinstance(note, Answer) and note.applied else ""
 
 
-def _as_json(found: Plan, recorded: Recorded | None) -> dict[str, object]:
-    def entry(note: Answer | Note) -> dict[str, object]:
-        return {"run": note.run_id, "effect": note.key, "because": note.because}
+def entry(note: Answer | Note) -> dict[str, object]:
+    return {"run": note.run_id, "effect": note.key, "because": note.because, "run_key": note.run_key}
 
+
+def _as_json(found: Plan, recorded: Recorded | None) -> dict[str, object]:
     return {
         "plan": found.id if found.answers else None,
         "applied": [entry(answer) | {"result": answer.value} for answer in found.answers if answer.applied],

@@ -44,7 +44,7 @@ from effectlog._tools.operator.formats import (
 )
 from effectlog._tools.operator.run_notes import namer, notes_about, status_of, stretches, wait_of
 from effectlog._tools.operator.undo_progress import Progress, progress_of
-from effectlog._tools.operator.words import explained, value_text
+from effectlog._tools.operator.words import explained, value_text, was_held
 from effectlog.cli.approvals import question_lines
 from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.doubts import Suggested, doubt_lines, suggested
@@ -184,13 +184,14 @@ def _supply(record: RunRecord, row: EffectRow, commands: Suggested) -> str:
 
 
 def _head(record: RunRecord, around: _RunContext) -> Iterator[str]:
+    error = None if was_held(record) else error_text(record.error)
     facts: list[tuple[str, Any]] = [
         ("run", record.id),
         ("task", record.task),
         ("state", record.state + (" (a dead letter)" if record.dead_letter else "")),
         ("args", ", ".join(f"{name}={_value_text(value)}" for name, value in _arguments(record).items())),
         ("result", _value_text(record.result) if record.state == "succeeded" else None),
-        ("reason" if record.state is RunState.HELD else "error", error_text(record.error)),
+        ("reason" if record.state is RunState.HELD else "error", error),
         ("undo", around.undo and around.undo.text),
         ("key", record.idempotency_key),
         ("correlation", record.correlation_id),

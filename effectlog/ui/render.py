@@ -13,7 +13,7 @@ from markupsafe import Markup
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse
 
-from effectlog._base.model import EffectRecord, EffectState, RunState, RunSummary
+from effectlog._base.model import EffectRecord, EffectState, RunState
 from effectlog._base.printable import counted, listed, moment, printable
 from effectlog._core.keys import operation_id
 from effectlog._core.next_step import Need, resent_by_retry
@@ -29,7 +29,6 @@ from effectlog._tools.operator.formats import (
 )
 from effectlog.log import EffectLog
 from effectlog.store.protocol import RunFilter
-from effectlog.store.rows import RunRow
 from effectlog.ui.access import Action, Visitor, digest
 
 _MOST_NEEDY = 99
@@ -54,13 +53,6 @@ def _value(value: object, most: int = 5000) -> str:
     text = words.value_text(jsonable(value))
     more = f"… ({len(text):,} characters; 'effectlog show --json' has them all)" if len(text) > most else ""
     return printable(text[:most]) + more
-
-
-def was_held(run: RunSummary | RunRow) -> bool:
-    """Whether the run's error is only the reason for a hold that its cancellation has ended."""
-    return (
-        run.state is RunState.CANCELLED and run.error is not None and run.error.type == "effectlog.EffectHeld"
-    )
 
 
 def _decisions(effect: EffectRecord) -> list[tuple[str, str, str]]:
@@ -95,7 +87,7 @@ _PAGES.filters |= {
     "duration": words.duration,
     "value": _value,
     "digest": digest,
-    "was_held": was_held,
+    "was_held": words.was_held,
     "decisions": _decisions,
     "other_evidence": lambda effect: _NOT_APPLIED.sub("", effect.evidence or "").strip(),
     "effect_state": effect_state,

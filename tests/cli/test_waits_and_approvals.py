@@ -153,3 +153,33 @@ def commands(there: Any, run: Run[Any]) -> list[list[str]]:
         said = subprocess.run(["bash", "-c", script], capture_output=True, check=True, timeout=30).stdout
         found.append(said.decode().split("\0")[:-1])
     return found
+
+
+@effect(key="wire", approval="Wire it?")
+async def wire() -> None: ...
+
+
+@effect(key="wire", approval="Wire it?", approval_within=0.2)
+async def wire_soon() -> None: ...
+
+
+@durable_task(name="wires, when approved")
+async def wires(soon: bool) -> None:
+    await (wire_soon() if soon else wire())
+
+
+async def test_a_run_that_was_cancelled_while_held_shows_no_error(terminal):
+    async with terminal.log() as log, log.worker(tasks=[wires]):
+        run = await log.enqueue(wires, False)
+        await eventually(run.record, lambda record: record.state is RunState.HELD, timeout=20)
+        await run.cancel()
+    assert "waits for an approval" not in terminal.inside("runs").out
+    assert "\nerror" not in terminal.inside("show", run.id).out
+
+
+async def test_an_answer_to_an_expired_question_is_told_so(terminal):
+    async with terminal.log() as log, log.worker(tasks=[wires]):
+        run = await log.enqueue(wires, True)
+        await eventually(run.record, lambda record: record.state.ended, timeout=20)
+    refused = terminal.inside("approve", run.id, "wire", "--by", "ann")
+    assert (refused.code, "has expired" in refused.err, "first answer" in refused.err) == (1, True, False)

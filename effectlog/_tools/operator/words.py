@@ -7,7 +7,7 @@ import re
 from typing import Any
 
 from effectlog._base.error_info import without_old_advice
-from effectlog._base.model import ErrorInfo
+from effectlog._base.model import ErrorInfo, RunState, RunSummary
 from effectlog._base.printable import one_line
 
 _TERMS = {
@@ -58,6 +58,11 @@ def run_key(key: str) -> str:
     if undone := re.fullmatch(r"dead:[0-9a-f-]{28}(\w{8}):undo", key):
         return f"undo of run {undone[1]}"
     return re.sub(r"(?s)^(.{50}).{2,}(.{30})$", r"\1…\2", key)
+
+
+def was_held(run: RunSummary) -> bool:
+    """Whether the run's error is only the reason for a hold that its cancellation has ended."""
+    return run.state is RunState.CANCELLED and getattr(run.error, "type", "") == "effectlog.EffectHeld"
 
 
 def error_text(error: ErrorInfo | None) -> str:

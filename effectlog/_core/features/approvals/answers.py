@@ -144,5 +144,7 @@ def _why(command: c.AnswerQuestion, refused: c.Refused) -> str:  # noqa: PLR0911
 
 
 def _earlier(answer: MarkRow) -> str:
+    if verdict_of(answer).expired:
+        return "the question has expired"
     by = f" by {answer.by}" if answer.by else ""
     return f"it was {_answered(answer)}{by} at {moment(utc(answer.at))}, and the first answer stands"
