@@ -40,7 +40,7 @@ WITH_CONTEXT = [one for one in SAMPLES if one.parent.name not in ("647e976", "6e
 """The stores that have the columns for carried values and error fields."""
 WITH_PAUSES = [one for one in WITH_CONTEXT if one.parent.name != "bfe8697"]
 """The stores that have paused destinations and kept keys."""
-WITH_ORIGINS = [one for one in SAMPLES if one.parent.name in ("d09dba9", "33c9c73", "ed0e7ae")]
+WITH_ORIGINS = [one for one in SAMPLES if one.parent.name in ("d09dba9", "33c9c73", "ed0e7ae", "c800f8d")]
 """The stores whose kept keys know their correlation ids and parents. They have today's schema."""
 YEARS = 1e9
 """Seconds after which every sleep and deadline is over."""
