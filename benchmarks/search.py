@@ -9,7 +9,6 @@ A command's time includes its start.
 from __future__ import annotations
 
 import asyncio
-import os
 import statistics
 import subprocess
 import sys
@@ -24,6 +23,15 @@ from effectlog import EffectLog
 from effectlog.ui import asgi
 
 ROUNDS = 3
+MEASURED = """
+import runpy, sys
+del sys.argv[0]
+try:
+    runpy.run_module(sys.argv[0], run_name="__main__")
+finally:
+    print(open("/proc/self/status").read())
+"""
+"""Needs Linux. A child's ``ru_maxrss`` would include the memory of its parent."""
 
 
 async def dashboard(url: str, part: str) -> None:
@@ -42,25 +50,20 @@ async def dashboard(url: str, part: str) -> None:
 
 
 def process(*words: str) -> tuple[str, float, float]:
-    """Run Python, and return its output, its seconds and its peak memory in MB."""
+    """Run a module, and return its output, its seconds and its peak memory in MB."""
     begun = time.perf_counter()
-    with subprocess.Popen(
-        [sys.executable, *words], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-    ) as child:
-        assert child.stdout is not None
-        said = child.stdout.read()
-        _, status, usage = os.wait4(child.pid, 0)
-    assert status == 0, said
-    return said, time.perf_counter() - begun, usage.ru_maxrss / 1024
+    done = subprocess.run(
+        [sys.executable, "-c", MEASURED, *words], capture_output=True, text=True, check=True
+    )
+    said, _, status = (done.stderr + done.stdout).partition("Name:")
+    return said, time.perf_counter() - begun, int(status.partition("VmHWM:")[2].split()[0]) / 1024
 
 
 def report(name: str, url: str, runs: int) -> None:
     """Print a row for each kind of hit."""
     for hit, part in (("newest", FIRST_ORDER + runs - 1), ("oldest", FIRST_ORDER), ("none", 9_999_999)):
-        pages = [process("-m", "benchmarks.search", "--page", url, str(part)) for _ in range(ROUNDS)]
-        listed = [
-            process("-m", "effectlog", "runs", "--store", url, "--key", str(part)) for _ in range(ROUNDS)
-        ]
+        pages = [process("benchmarks.search", "--page", url, str(part)) for _ in range(ROUNDS)]
+        listed = [process("effectlog", "runs", "--store", url, "--key", str(part)) for _ in range(ROUNDS)]
         figures = [said.split()[-3:] for said, _, _ in pages]
         cut = sum(one[2] == "True" for one in figures) + sum("cut short" in one[0] for one in listed)
         print(
