@@ -17,9 +17,9 @@ from effectlog._core.runs.doubts import contract_name, contract_of
 from effectlog._tools.reconcile.columns import Payment, may_agree, return_words, sign
 from effectlog._tools.reconcile.export import Export, Line
 from effectlog._tools.reconcile.plan import LOST_ID, SHORTEST_SETTLE, Note, Wanted, Window
-from effectlog._tools.reconcile.scratch import Scratch
 from effectlog.clock import utc
 from effectlog.store.rows import EffectRow
+from effectlog.store.scratch import Scratch
 
 MOST_NAMED = 1000
 """Maximum number of effects in each list of a report. A wrong period could otherwise name the whole store."""
