@@ -81,8 +81,18 @@ async def test_a_part_matches_as_people_type_it(log: EffectLog, site: str, visit
         "order A-42": "order:A-42",
         "CAFÉ": "cafe\u0301:7",
         "<b>": "<b>bold</b>",
+        "#500": "sale:500",
     }.items():
         assert await find(page, typed) == [key], typed
+
+
+async def test_a_search_offers_no_filter_or_bulk_action_that_would_ignore_it(
+    log: EffectLog, site: str, visit: Visit
+) -> None:
+    await orders(log, "acme:1", "acme:2", "globex:1")
+    page = await visit(f"{site}runs?find=acme&state=pending")
+    assert await listed(page) == ["acme:2", "acme:1"]
+    assert await page.locator("form.filters, a[href*='/cancel?'], a[href*='/retry?']").count() == 0
 
 
 async def test_the_page_says_what_has_matched_each_run(log: EffectLog, site: str, visit: Visit) -> None:

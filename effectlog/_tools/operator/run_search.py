@@ -50,7 +50,7 @@ async def matches_of(
 
     A key matches if it contains each word of the text. A ``brief`` search reads only the newest runs.
     """
-    words, found = [*map(folded, visible(typed).split())], Matches({}, [], {}, None)
+    words, found = [*map(folded, visible(typed).removeprefix("#").split())], Matches({}, [], {}, None)
     if not (words and len(typed) <= LONGEST_NAME and is_storable(typed)):
         return found
     ends = time.monotonic() + (0 if brief else _SECONDS)

@@ -23,7 +23,7 @@ from effectlog.store.scratch import Scratch
 
 MOST_NAMED = 1000
 """Maximum number of effects in each list of a report. A wrong period could otherwise name the whole store."""
-_NO_PAYMENT = re.compile(r"\b(fees?\b|commission|credit|frais|geb(ü|ue)hr|entgelt|gutschrift)")
+_NO_PAYMENT = re.compile(r"\b(fees?\b|commission|credit(?! transfer)|frais|geb(ü|ue)hr|entgelt|gutschrift)")
 _REFUND = re.compile(r"(?i)refund|erstatt|rembours")
 
 
@@ -60,7 +60,8 @@ class Audit:
         final = [line for line in lines if not wanted.is_step(line)]
         allowed = [line for line in final if line.owns and not wanted.objection(line)]
         agreeing = [line for line in allowed if all(may_agree(payment, line, one) for one in wanted.match)]
-        paid = self._payments_among(agreeing or allowed)
+        is_compared = bool(agreeing) and any(one.parameter in payment.parameters for one in wanted.match)
+        paid = _payments_among(agreeing or allowed, is_compared=is_compared)
         if len(paid) > 1:
             self._note("paid twice", payment, f"{place(*paid)} are payments with its id")
         if effect.state is not EffectState.COMPLETED:
@@ -92,20 +93,6 @@ class Audit:
         due = ended + max(contract.settle.total_seconds() if contract else 0.0, SHORTEST_SETTLE)
         self._listed[kind] += bool(own)
         self._payments.add(ended, effect.started_at, kind, bool(own), due, effect.run_id, effect.key, problem)
-
-    def _payments_among(self, lines: list[Line]) -> list[Line]:
-        """Drop each line that differs from the others as a fee or a return does, or that repeats another."""
-        if len(lines) <= 1:
-            return lines
-        alike: dict[tuple[frozenset[str], int], dict[object, Line]] = defaultdict(dict)
-        for line in lines:
-            text = " ".join(line.row).lower()
-            words = frozenset({*return_words(text), *(found[0] for found in _NO_PAYMENT.finditer(text))})
-            negative = 0 if self._wanted.match else sum(sign(cell) < 0 for cell in line.row)
-            # The result is the destination's own id of a payment, so a second payment has another.
-            result = line.cells.get(self._wanted.value_column or "")
-            alike[words, negative].setdefault(result or (line.file, line.number), line)
-        return list(alike[min(alike, key=lambda one: (len(one[0]), -len(alike[one])))].values())
 
     def _explain(self, payment: Payment, paid: list[Line], others: list[Line], *, agrees: bool) -> None:
         """Note what may contradict a listed payment. Its fees, and the tries that failed, are routine."""
@@ -153,17 +140,18 @@ class Audit:
 
         The earliest listed payment won't do as its start, because that line may be last month's refund.
         """
-        best, lead, start, period = 0, -1, 0.0, None
+        best, lead, lacking, start, last, period = 0, -1, 0, 0.0, 0.0, None
         for ended, began, kind, listed, *_ in self._payments:
-            if not self._listed[kind]:
+            if not listed:
+                lacking += bool(self._listed[kind])
                 continue
+            if ended - last > SHORTEST_SETTLE:  # A gap within one batch is no end of the file.
+                lead -= lacking
             if lead < 0:
                 lead, start = 0, began
-            lead += 1 if listed else -1
-            if listed and lead >= best:
+            lead, lacking, last = lead + 1, 0, ended
+            if lead >= best:
                 best, period = lead, Window(start, min(now, ended + SHORTEST_SETTLE))
-            elif period is not None and ended < period.until:
-                period = Window(period.since, ended)  # The export may have ended just before this payment.
         return period
 
     def _unchecked(self, foreign: Counter[str]) -> Iterator[str]:
@@ -178,7 +166,7 @@ class Audit:
         if (unknown := export.count - counts["lines"]) > 0:
             yield f"{counted(unknown, 'line')} without the id of a selected effect, such as those of purged runs"
         if counts["others"]:
-            yield f"{counted(counts['others'], 'line')} taken for a listed payment's fee, failed try or repeat"
+            yield f"{counted(counts['others'], 'line')} taken for a listed payment's fee or failed try"
         for match in self._wanted.match:
             if self._parameters and match.parameter not in self._parameters:
                 yield f"{match}, because no listed payment has such a parameter that can be compared"
@@ -187,3 +175,17 @@ class Audit:
         for finding in self._notes:
             if counts[finding] > MOST_NAMED:
                 yield f"only the first {MOST_NAMED:,} of {counts[finding]:,} effects that are {finding} are named"
+
+
+def _payments_among(lines: list[Line], *, is_compared: bool) -> list[Line]:
+    """Drop each line that differs from the others as a return does, or as a fee if no amount was compared."""
+    if len(lines) <= 1:
+        return lines
+    alike: dict[tuple[frozenset[str], int], list[Line]] = defaultdict(list)
+    for line in lines:
+        words, negative = return_words(text := " ".join(line.row).lower()), 0
+        if not is_compared:
+            words |= {found[0] for found in _NO_PAYMENT.finditer(text)}
+            negative = sum(sign(cell) < 0 for cell in line.row)
+        alike[frozenset(words), negative].append(line)
+    return alike[min(alike, key=lambda one: (len(one[0]), -len(alike[one])))]

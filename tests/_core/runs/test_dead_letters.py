@@ -33,10 +33,11 @@ async def _failed(run: Run[None]) -> None:
 WITH_A_STATUS = """\
 HTTP {} from the gateway for order 7|HTTP/1.1 {}|http{}|Error code: {} - no|status={}|status_code={}.|{}
 {{"statusCode": {}}}|{}, message=''|An error occurred ({}) when calling|({}, b'no')|gateway answered {}
-order 7: {} from pay-7|the bank responded with {} for order 7|got {} from the bank|HTTPError: {}"""
+order 7: {} from pay-7|the bank responded with {} for order 7|got {} from the bank|HTTPError: {}
+gateway: {} (order 7)|POST /charges/7 -> {}|charge 7 got {}|the bank rejected 7 with {}"""
 WITHOUT_A_STATUS = """\
 order {} failed|order {} from the shop|order #{}|order A-{}: no|amount: {}|{} cents are missing|{}.50 is due
-returned {} items|returned {} EUR|expected 7, got {}|zip code {}11|barcode {}|code {}-A|/orders/{}"""
+returned {} items|returned {} EUR|order_id: {}|zip code {}11|barcode {}|code {}-A|/orders/{}"""
 WITH_A_STATUS, WITHOUT_A_STATUS = (re.split(r"[|\n]", texts) for texts in (WITH_A_STATUS, WITHOUT_A_STATUS))
 
 

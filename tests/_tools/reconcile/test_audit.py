@@ -157,7 +157,6 @@ ROUTINE = {
     "a fee, by its amount": ({"amount": "-0.20"}, MATCH),
     "a failed try": ({"status": "failed"}, ("--any-status",)),
     "a step": ({"status": "sent"}, ("--any-status", "--step", "status=sent")),
-    "the same transfer again": ({"id": "tr_5", "text": "page 2"}, ("--value-column", "id")),
 }
 
 
@@ -230,8 +229,25 @@ def test_without_a_period_it_says_what_lies_outside_the_file(finance: Finance) -
     assert finance.audit(lines, *period()) == {"missing": [0, 11]}
 
 
-def test_a_file_that_ends_amid_the_payments_keeps_its_last_hour_open(finance: Finance) -> None:
-    assert finance.audit(finance.lines(7, 10, 11)) == {"unclear": [7, 10]}
+def test_a_file_that_ends_amid_the_payments_excuses_only_those_after_its_last(finance: Finance) -> None:
+    assert finance.audit(finance.lines(7, 10, 11)) == {"missing": [7], "unclear": [10, 11]}
+
+
+def test_a_file_that_lacks_most_of_a_batch_is_no_all_clear(finance: Finance) -> None:
+    assert finance.audit(finance.lines()[::5]) == {"missing": [1, 2, 3, 4, 6, 7, 8, 9], "unclear": [11]}
+
+
+@pytest.mark.parametrize(
+    ("changes", "options"),
+    [
+        ({}, ("--value-column", "id")),
+        ({"id": "x", "text": "SEPA Credit Transfer"}, ()),
+        ({"id": "x", "text": "Seller 5 incl. fee"}, MATCH),
+    ],
+    ids=["an exact copy", "a credit transfer", "the whole amount, with a fee's word"],
+)
+def test_a_second_payment_is_not_taken_for_routine(finance: Finance, changes: Any, options: Any) -> None:
+    assert finance.audit([*finance.lines(), finance.line(5, **changes)], *options) == {"paid_twice": [5]}
 
 
 @pytest.mark.parametrize("most", [0, 1000], ids=["a large file", "a small file"])
