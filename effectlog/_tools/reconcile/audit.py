@@ -99,6 +99,8 @@ class Audit:
         place = self._export.place
         if not agrees:
             self._note("unclear", payment, f"{place(*paid)}: --match finds other values than the request's")
+        elif words := return_words(" ".join(paid[0].row).lower()):
+            self._note("unclear", payment, f"{place(*paid)} may be no payment, because of {min(words)!r}")
         for line in others:
             cells = set(line.row) - set(paid[0].row)
             signs = [[sign(cell) for cell in one.row] for one in (line, paid[0])]

@@ -201,6 +201,11 @@ def test_a_line_that_is_not_the_payment_confirms_nothing(finance: Finance, chang
     assert finance.audit([*finance.lines(5), finance.line(5, **changes)], *MATCH) == {part: [5]}
 
 
+def test_a_lone_failed_line_is_named_under_any_status(finance: Finance) -> None:
+    lines = [*finance.lines(5), finance.line(5, status="failed")]
+    assert finance.audit(lines, "--any-status") == {"unclear": [5]}
+
+
 def test_effects_that_no_statement_lists_are_not_missing(finance: Finance) -> None:
     done = finance.run([*finance.lines(), "x,rent,-5.00,paid,"], *period(), "--match", "euros=amount")
     assert done.code == 0
