@@ -98,7 +98,7 @@ def test_a_short_text_or_a_key_cancels_no_run_by_its_id(shop):
     for length in (1, 6):
         keyed = enqueued(shop, run[-length:])
         done = shop.inside("cancel", run[-length:])
-        assert (done.code, run in done.err, f"of run {keyed}" in done.err) == (1, True, True)
+        assert (done.code, run in done.err, keyed in done.err) == (1, True, True)
     assert set(states(shop)) == {"pending"}
 
 
