@@ -10,7 +10,7 @@ async def executed(log: EffectLog, task: Any, *args: Any) -> RunRecord:
     run = await log.enqueue(task, *args)
     async with log.worker(tasks=[task]):
         with contextlib.suppress(RunFailed, RunHeld, RunCancelled):
-            await run.result(timeout=10)
+            await run.result(timeout=45)  # An effect may be the first to import a large SDK.
     return await run.record()
 
 
