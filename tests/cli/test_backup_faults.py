@@ -79,7 +79,7 @@ def test_the_applications_collation_neither_stops_a_backup_nor_its_check(
     assert copies(terminal) == ["copy.db"]
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="has no limit on the size of files")
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no limit on the size of files")
 def test_a_backup_that_does_not_fit_names_the_copy_and_works_with_more_room(
     terminal: Terminal, store: Path
 ) -> None:

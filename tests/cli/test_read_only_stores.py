@@ -21,7 +21,7 @@ from support.terminal import Done, Terminal
 from effectlog import EffectLog, durable_task
 from effectlog.store.sqlite import database_file
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="drops root's capabilities with setpriv")
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has setpriv")
 
 COMMANDS = """
 import json, sys

@@ -8,7 +8,10 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="lowers RLIMIT_NOFILE")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="only Linux is tried with few descriptors"),
+]
 
 SWEEP = """
 import asyncio, contextlib, gc, os, resource, sys

@@ -60,7 +60,7 @@ with EffectLog("shop.db"):
 """
 
 
-@pytest.mark.skipif(WINDOWS, reason="sends SIGKILL")
+@pytest.mark.skipif(WINDOWS, reason="Windows has no SIGKILL")
 def test_a_failed_and_a_rebuilt_attempt_are_exported_before_the_next_kill(tmp_path: Path) -> None:
     first, second = (run_snippet(SETUP + KILLED, tmp_path) for _ in range(2))
     assert first.returncode == second.returncode == -signal.SIGKILL, first.stderr + second.stderr

@@ -85,7 +85,7 @@ class Finance:
         return [self.line(seller) for seller in self.ids if seller not in without]
 
     def save(self, lines: list[str], name: str) -> tuple[str, str]:
-        (path := self.shell.folder / name).write_text("\n".join([HEADER, *lines, ""]))
+        (path := self.shell.folder / name).write_text("\n".join([HEADER, *lines, ""]), encoding="utf-8")
         return "--csv", str(path)
 
     def run(self, lines: list[str], *options: str) -> Done:
