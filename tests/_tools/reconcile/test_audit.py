@@ -143,6 +143,7 @@ def test_the_advice_for_a_missing_payment_works(tmp_path: Path) -> None:
     assert "add that export with another --csv" in said
     assert finance.audit(finance.lines(2), *finance.save([finance.line(2)], "later.csv")) == {}
     assert "start a new run with a new key: the old run would only replay" in said
+    assert "A new run also repeats the task's other effects" in said
     REQUESTS.clear()
     with finance.shell.log() as log:
         log.sync.run(payout, 2)
