@@ -15,7 +15,6 @@ from effectlog._core.runs.doubts import DoubtFilter, Kind, compared
 from effectlog._core.runs.find import moment_of, unknown_task
 from effectlog._core.runs.resolve import decision, effect_of
 from effectlog._tools.operator.doubts import like_earlier
-from effectlog._tools.operator.run_keys import keyed
 from effectlog._tools.reconcile.plan import Plan
 from effectlog._tools.reconcile.release import Selection, plan_release
 from effectlog.cli.command import Invocation, command, load
@@ -169,19 +168,18 @@ def _selection(filters: dict[str, str | None]) -> Selection:
 def _release(cli: Invocation, chosen: Selection, plan_id: str | None, by: str, evidence: str | None) -> None:
     print_parsed_times(as_json=cli.as_json)
 
-    async def look(log: EffectLog) -> tuple[Plan, list[str], str]:
+    async def look(log: EffectLog) -> tuple[Plan, str]:
         found = await plan_release(log.run_service, chosen, progress.advance)
-        left = await keyed(log.run_service, *section("left as they are", found.left))
         if found.answers or found.left or cli.as_json or plan_id:
-            return found, left, ""
+            return found, ""
         unknown = chosen.task and await unknown_task(log.run_service, chosen.task)
-        return found, left, one_line(unknown) if unknown else await nothing_found(log)
+        return found, one_line(unknown) if unknown else await nothing_found(log)
 
     with Progress("reading the doubts") as progress:
-        found, left, nothing = cli.read(look)
+        found, nothing = cli.read(look)
     if plan_id is not None:
         apply_plan(cli, found, plan_id, by=by, source=evidence or f"plan {plan_id}")
         return
     title = [f"{len(found.answers):,} not applied, to be sent again:"] if found.answers else []
     counts = (f"  {one_line(line)}" for line in found.understood)
-    show_plan(cli, found, [*left, *title, *counts], nothing)
+    show_plan(cli, found, [*section("left as they are", found.left), *title, *counts], nothing)

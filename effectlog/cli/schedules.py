@@ -9,6 +9,7 @@ from effectlog._tools.operator.run_keys import run_keys
 from effectlog.cli.command import Invocation, command
 from effectlog.cli.json_output import dumps
 from effectlog.cli.output import Column, echo, short_id, table
+from effectlog.log import EffectLog
 
 _COLUMNS = (
     Column("TASK", flexible=True),
@@ -24,11 +25,15 @@ _COLUMNS = (
 @command
 def schedules(cli: Invocation) -> None:
     """List task schedules with their next tick, last tick and last run."""
-    found = cli.read(lambda log: log.list_schedules())
+
+    async def look(log: EffectLog) -> tuple[list[ScheduleRecord], dict[str, str]]:
+        found = await log.list_schedules()
+        return found, await run_keys(log.run_service, filter(None, (one.last_run for one in found)))
+
+    found, keys = cli.read(look)
     if cli.as_json:
         echo(dumps(found))
     elif found:
-        keys = cli.read(lambda log: run_keys(log.run_service, filter(None, (one.last_run for one in found))))
         echo(table(_COLUMNS, [(*_row(one), keys.get(one.last_run or "")) for one in found]))
     else:
         echo("no schedules; a worker stores a schedule for each task with every=")

@@ -51,9 +51,9 @@ async def search(request: Request, most: int) -> Search | None:
             matched.setdefault(run_id, "key" if folded(key) == folded(wanted) else "part of the key")
     if not (matched or matches.purged) and run_search.is_surely_an_id(wanted, matches):
         matched = dict.fromkeys(matches.ids, "run id")
-    ids = dict.fromkeys([*matched, *matches.ids])
-    found = [await log.engine.read(log.engine.store.summary(run_id)) for run_id in ids]
-    runs, alike = ([run for run in found if run and (run.row.id in matched) is own] for own in (True, False))
+    found = await log.summaries(dict.fromkeys([*matched, *matches.ids]))
+    runs = [run for run_id, run in found.items() if run_id in matched]
+    alike = [run for run_id, run in found.items() if run_id not in matched]
     alone = len(runs) == 1 and not (before or matches.before or matches.purged or alike)
     opens = alone and matched[runs[0].row.id] in ("key", "run id", "operation id")
     return Search(wanted, most, runs, matched, alike, matches, f"/runs/{runs[0].row.id}" if opens else None)

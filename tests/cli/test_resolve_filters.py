@@ -94,6 +94,7 @@ def planned(terminal, *words):
     plan = resolve(terminal, *words, "--json").json
     keys = {one["run_id"]: one["idempotency_key"] for one in terminal.inside("doubts", "--json").json}
     left = {keys[one["run"]]: one["because"] for one in plan["left"]}
+    assert all(one["run_key"] for one in (*plan["left"], *plan["not_applied"]))
     return sorted(keys[one["run"]] for one in plan["not_applied"]), left
 
 

@@ -80,7 +80,8 @@ def folded(key: str) -> str:
 
 
 def _has_all(key: str, words: list[str]) -> bool:
-    return all(word in folded(key) for word in words)
+    text = folded(key)
+    return all(word in text for word in words)
 
 
 async def run_id_of(log: RunService, typed: str) -> str:

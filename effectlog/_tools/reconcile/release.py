@@ -55,7 +55,16 @@ async def plan_release(log: RunService, chosen: Selection, on_doubt: Callable[[]
             left.append(Note(run.id, effect.key, why, doubt.idempotency_key))
             continue
         error = error_line(effect.error)[:_LONGEST_ERROR] or "no response was recorded"
-        answers.append(Answer(run.id, effect.key, effect.version, applied=False, value=None, because=error))
+        answer = Answer(
+            run.id,
+            effect.key,
+            effect.version,
+            applied=False,
+            value=None,
+            because=error,
+            run_key=doubt.idempotency_key,
+        )
+        answers.append(answer)
         kinds[_kind(doubt, error)] += 1
         if danger := danger_of(effect, log.engine.store.clock):
             dangers[danger] += 1
