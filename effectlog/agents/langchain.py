@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, contextmanager
 from functools import partial, wraps
 from typing import Annotated, Any, NotRequired
 
+from effectlog._base.internals.of_clients import is_a
 from effectlog._base.model import MODEL_REQUEST
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.decorators.functions import is_async
@@ -24,6 +25,7 @@ from effectlog.agents.recording import (
     record,
     record_tool,
 )
+from effectlog.agents.streams import ended_early
 from effectlog.errors import ConfigurationError
 
 try:
@@ -47,6 +49,9 @@ except ImportError as error:
 
 
 __all__ = ["EffectlogMiddleware"]
+
+_END_FIELDS = {"langchain_mistralai.ChatMistralAI": "finish_reason", "langchain_ollama.ChatOllama": "done"}
+"""For each model that reads its stream without a check, the metadata that every whole answer has."""
 
 
 class _State(AgentState[Any]):
@@ -99,21 +104,25 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
         if (attempt := task_attempt()) is None:
             return handler(request)
         with _run_of(attempt, request.state).model_request() as key:
-            return _response(self._request(attempt, key, request, handler))
+            return _response(self._request(attempt, key, request, lambda: _whole(request, handler(request))))
 
     async def awrap_model_call(self, request: ModelRequest[Any], handler: Callable[..., Any]) -> Any:
         """Record the model's answer, or replay it."""
         if (attempt := task_attempt()) is None:
             return await handler(request)
-        with _run_of(attempt, request.state).model_request() as key:
-            return _response(await self._request(attempt, key, request, partial(_awaited, handler)))
 
-    def _request(self, attempt: Attempt, key: str, request: Any, handler: Callable[..., Any]) -> Any:
+        async def ask() -> Any:
+            return _whole(request, await handler(request))
+
+        with _run_of(attempt, request.state).model_request() as key:
+            return _response(await self._request(attempt, key, request, ask))
+
+    def _request(self, attempt: Attempt, key: str, request: Any, ask: Callable[[], Any]) -> Any:
         model = request.model
         own = vars(getattr(model, "bound", model)), getattr(model, "kwargs", None)
         servers = list(servers_in([request.tools, request.model_settings, own]))
         options = self._tools.model_options(attempt, key, servers, model)
-        return record(attempt, MODEL_REQUEST, key, partial(handler, request), **options)
+        return record(attempt, MODEL_REQUEST, key, ask, **options)
 
     def wrap_tool_call(self, request: ToolCallRequest, handler: Callable[..., Any]) -> Any:
         """Call the tool by its rule, and report a refusal to the model."""
@@ -238,6 +247,16 @@ def _has_hint(tool: Any, *spellings: str) -> bool:
     metadata = tool.metadata or {}
     hints = metadata.get("mcp", {}).get("tool", {}).get("annotations", metadata)
     return any(hints.get(name) is True for name in spellings)
+
+
+def _whole(request: Any, response: Any) -> Any:
+    """Return the model's response. Raise if its stream has ended before the answer did."""
+    for model, field in _END_FIELDS.items():
+        if is_a(request.model, model) and not any(
+            one.response_metadata.get(field) for one in response.result
+        ):
+            raise ended_early()
+    return response
 
 
 def _response(value: Any) -> Any:

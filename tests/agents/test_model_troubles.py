@@ -81,7 +81,8 @@ TROUBLES = {
     "429": FREE,
     "529": FREE,
     "504": BILLED,
-    "cut": FREE,
+    "cut": BILLED,
+    "closed": BILLED,
     "timeout": BILLED,
 }
 """For each length: the run's state, the requests for the model's first answer, and the minute of the last."""
@@ -118,7 +119,7 @@ async def test_each_trouble_takes_its_requests_and_minutes(
     ("trouble", "doubt"),
     [
         *((one, False) for one in ("401", "quota", "500", "503", "error event")),
-        *((one, True) for one in ("408", "524", "no json")),
+        *((one, True) for one in ("408", "524", "no json", "cut", "closed")),
     ],
 )
 async def test_only_what_may_be_billed_leaves_a_doubt(kind, log, clock, server, sdk, trouble, doubt):
@@ -212,6 +213,18 @@ async def test_the_sdks_default_retries_only_add_requests(kind, log, clock, serv
     ask = asking(kind, server, sdk=sdk, retries=2)
     server.go_down("429", 3 * MINUTE)
     assert ((await worked(log, clock, ask)).state, len(server.requests)) == ("succeeded", 3 * 8 + 1)
+
+
+@on_sqlite
+@each_sdk
+@pytest.mark.parametrize(("trouble", "doubt"), [("refused", False), ("closed", True)])
+async def test_after_the_sdks_retries_only_a_connection_that_never_opened_is_free(
+    kind, log, clock, server, sdk, monkeypatch, trouble, doubt
+):
+    monkeypatch.setattr(f"{sdk}._base_client.BaseClient._calculate_retry_timeout", lambda *_, **__: 0)
+    server.go_down(trouble)
+    record = await worked(log, clock, asking(kind, server, sdk=sdk, retries=2), Retry(max_attempts=1))
+    assert (record.state, of_model(record).in_doubt, len(server.requests)) == ("failed", doubt, 3 * doubt)
 
 
 @on_sqlite

@@ -31,7 +31,7 @@ _ERRORS = {
 
 
 class ModelServer(ThreadingHTTPServer):
-    """Its trouble is a status, "quota", "refused", "timeout", "no json", or one of a stream.
+    """Its trouble is a status, "quota", "refused", "timeout", "closed", "no json", or one of a stream.
 
     After "hang", it answers 504 once ``go_on`` is set. A stream is "cut", or has an "error event".
     """
@@ -85,7 +85,7 @@ class _Handler(BaseHTTPRequestHandler):
                 self.rfile.read()
             elif trouble.isdigit() or trouble == "quota":
                 self._send(429 if trouble == "quota" else int(trouble), json.dumps(_error(trouble)))
-            else:
+            elif trouble != "closed":
                 self._answer(asked, trouble)
 
     def _answer(self, asked: dict[str, Any], trouble: str) -> None:
