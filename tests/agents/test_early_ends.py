@@ -228,8 +228,8 @@ async def test_langchains_models_without_a_check_of_their_own_get_one(kind, log,
 
 
 async def test_groqs_streams_need_their_end_too(log, server):
-    client = pytest.importorskip("groq").AsyncGroq(api_key="key", base_url=server.url)
-    provider = pytest.importorskip("pydantic_ai.providers.groq").GroqProvider(groq_client=client)
+    groq = pytest.importorskip("pydantic_ai.providers.groq")
+    provider = groq.GroqProvider(api_key="key", base_url=server.url)
     model = pytest.importorskip("pydantic_ai.models.groq").GroqModel("model", provider=provider)
     server.streams = [answer("chat", 2), answer("chat")]
     assert ((await worked(log, asking("pydantic-ai", model))).result, server.requests) == (WHOLE, 2)
