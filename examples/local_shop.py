@@ -27,8 +27,13 @@ class Shop(ThreadingHTTPServer):
         if order not in PRICES:
             return 404, "There is no such order."
         with self.lock:
+            paid = self.paid(order)
+            refunded = f"{paid} cents of order {order} are refunded." if paid else ""
             if request == f"GET /orders/{order}":
-                return 200, f"Order {order} is on its way, and has cost {PRICES[order]} cents."
+                state = f"Order {order} is on its way, and has cost {PRICES[order]} cents."
+                return 200, f"{state} {refunded}".strip()
+            if request == f"GET /refunds/{order}":
+                return (200, refunded) if paid else (404, "This order has no refund.")
             if request == "POST /refunds" and key and isinstance(fields.get("cents"), int):
                 return self.refund(order, fields["cents"], key)
             if request == "POST /mail" and fields.get("text"):
@@ -37,9 +42,12 @@ class Shop(ThreadingHTTPServer):
                 return 202, "The mail is sent."
         return 400, "The request is incomplete."
 
+    def paid(self, order: str) -> int:
+        return sum(cents for one, cents in self.refunds.values() if one == order)
+
     def refund(self, order: str, cents: int, key: str) -> tuple[int, str]:
         if key not in self.refunds:
-            left = PRICES[order] - sum(paid for one, paid in self.refunds.values() if one == order)
+            left = PRICES[order] - self.paid(order)
             if not 0 < cents <= left:
                 return 422, f"Only {left} cents are left to refund."
             print("shop: refunded", cents, "cents of", order)

@@ -8,11 +8,11 @@ import asyncio
 import os
 import pathlib
 import sqlite3
-import sys
-from collections.abc import AsyncIterable, AsyncIterator
+from collections.abc import AsyncIterable, AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from datetime import timedelta
-from typing import Annotated
+from typing import Annotated, Any, NoReturn
 
 import httpx
 from fastapi import Body, Depends, FastAPI, HTTPException, Path, Request
@@ -20,14 +20,17 @@ from fastapi.exceptions import RequestValidationError
 from fastapi.responses import FileResponse, JSONResponse
 from fastapi.sse import EventSourceResponse
 from openai import AsyncOpenAI
-from pydantic import PositiveInt, StrictBool, StringConstraints
-from pydantic_ai import Agent, RunContext, UnexpectedModelBehavior, UsageLimitExceeded, capture_run_messages
+from pydantic import AwareDatetime, PositiveInt, StrictBool, StringConstraints
+from pydantic_ai import Agent, RunContext, ToolFailed, UnexpectedModelBehavior, UsageLimitExceeded
 from pydantic_ai import messages as ai
+from pydantic_ai.capabilities import Hooks
+from pydantic_ai.exceptions import RetryModelRequest
+from pydantic_ai.models import ModelRequestContext
 from pydantic_ai.models.openai import OpenAIChatModel
 from pydantic_ai.providers.openai import OpenAIProvider
 
 import effectlog
-from effectlog import Destination, EffectLog, Retry, Run, current_attempt, durable_task, effect
+from effectlog import Destination, EffectLog, Retry, Run, RunRecord, current_attempt, durable_task, effect
 from effectlog.agents import tool_call_key
 from effectlog.agents.pydantic_ai import EffectlogDurability
 from effectlog.clients.failures import NOT_SENT, http_status
@@ -46,10 +49,11 @@ db = sqlite3.connect("replies.db", isolation_level=None, check_same_thread=False
 db.executescript("""
     PRAGMA journal_mode = WAL;
     PRAGMA synchronous = NORMAL;
-    CREATE TABLE IF NOT EXISTS replies (run UNIQUE, chat, status, text DEFAULT '', messages DEFAULT '[]');
-    CREATE INDEX IF NOT EXISTS replies_of_chat ON replies (chat);
+    CREATE TABLE IF NOT EXISTS replies (run UNIQUE, status, text DEFAULT '', messages DEFAULT '[]');
+    CREATE TABLE IF NOT EXISTS stops (chat, turn, UNIQUE (chat, turn));
 """)
 DOING = {"look_up_order": "looking up your order", "refund": "refunding"}
+ENDED = {"succeeded": "done", "cancelled": "stopped", "failed": "failed"}
 
 
 def save(**columns: str | bytes) -> None:
@@ -60,6 +64,9 @@ def save(**columns: str | bytes) -> None:
 async def stream(ctx: RunContext[None], events: AsyncIterable[ai.AgentStreamEvent]) -> None:
     text = ""  # A resent request begins its answer again.
     async for event in events:
+        if isinstance(event, ai.PartStartEvent):  # The model has accepted these, so later turns may get them.
+            own = [message for message in ctx.messages if message.run_id == ctx.run_id]
+            save(messages=ai.ModelMessagesTypeAdapter.dump_json(own))
         match event:
             case ai.PartStartEvent(part=ai.TextPart(content=token)):
                 save(status="writing", text=(text := text + token))
@@ -69,19 +76,103 @@ async def stream(ctx: RunContext[None], events: AsyncIterable[ai.AgentStreamEven
                 save(status=DOING.get(call.tool_name, "thinking"))
 
 
-def history(chat: str, run: str) -> list[ai.ModelMessage]:
-    latest = "SELECT messages FROM replies WHERE chat = ? AND run != ? ORDER BY rowid DESC LIMIT 20"
-    turns = [ai.ModelMessagesTypeAdapter.validate_json(row[0]) for row in db.execute(latest, [chat, run])]
-    return [message for turn in reversed(turns) for message in ai.repair_messages(turn)]
+def refunds(run: RunRecord) -> Iterator[str]:
+    """Say what the turn has paid. Its effects' records survive a stop, an error and a kill."""
+    for call in run.effects:
+        order = call.key.removeprefix("refund:")
+        if call.name == "pay" and call.state == "completed":
+            cents = isinstance(call.result, dict) and call.result.get(
+                "cents"
+            )  # Staff may resolve it without.
+            yield (
+                f"{cents} cents of order {order} are refunded." if cents else f"Order {order} got its refund."
+            )
+        elif call.name == "pay" and call.in_doubt:
+            yield f"We don't know yet whether the refund of order {order} was paid."
+
+
+def progress(run: RunRecord) -> dict[str, str]:
+    row = db.execute("SELECT status, text FROM replies WHERE run = ?", [run.id]).fetchone()
+    status, text = row or ("queued", "")
+    if run.state.ended:
+        status = ENDED[run.state]
+    elif any(question.open for question in run.questions):
+        status = "waiting for approval"
+    elif run.state == "held":
+        status = "waiting for staff"
+    elif run.error and run.state != "running":
+        status = "trying again"
+    if run.state != "running":
+        text = run.result or "\n".join([text, *refunds(run)]).strip()
+    return {"status": status, "text": text}
+
+
+def remembered(run: RunRecord) -> list[ai.ModelMessage]:
+    """Return what the model has accepted of a turn, followed by the answer that the customer sees."""
+    row = db.execute("SELECT messages FROM replies WHERE run = ?", [run.id]).fetchone()
+    accepted = ai.ModelMessagesTypeAdapter.validate_json(row[0]) if row else []
+    shown = ai.ModelResponse([ai.TextPart(progress(run)["text"] or "(No answer.)")])
+    return [*accepted, shown] if accepted else []
 
 
 # --- The agent and its tools --------------------------------------------------------------------------------
 
+REFUSED_PROMPT = http_status(400, 413, 422)
+hooks = Hooks[None]()
+
+
+def kept_turns(ctx: RunContext[None], request: ModelRequestContext) -> list[int]:
+    """Return where each turn of this request starts. Each further try has half as many earlier turns."""
+    parts = [(at, part) for at, message in enumerate(ctx.messages) for part in message.parts]
+    starts = [at for at, part in parts if isinstance(part, ai.UserPromptPart)]
+    earlier = (len(starts) - 1) // 2 ** (request.attempt - 1)
+    return starts[-earlier - 1 :]
+
+
+@hooks.on.prepare_model_request
+def shorten(ctx: RunContext[None], request: ModelRequestContext) -> ModelRequestContext:
+    return replace(request, messages=ctx.messages[kept_turns(ctx, request)[0] :])
+
+
+@hooks.on.model_request_error
+def if_refused(ctx: RunContext[None], *, request_context: ModelRequestContext, error: Exception) -> NoReturn:
+    if isinstance(error, REFUSED_PROMPT) and len(kept_turns(ctx, request_context)) > 1:
+        raise RetryModelRequest  # Only this request is repeated, and no tool call.
+    raise error
+
+
+@hooks.on.after_model_request
+def if_out_of_room(
+    ctx: RunContext[None], *, request_context: ModelRequestContext, response: ai.ModelResponse
+) -> ai.ModelResponse:
+    if response.finish_reason == "length" and len(kept_turns(ctx, request_context)) > 1:
+        raise RetryModelRequest
+    return response
+
+
+@hooks.on.tool_execute
+async def explain(ctx: RunContext[None], *, args: Any, handler: Any, **_: Any) -> Any:
+    """The model repeats what it hears, so it hears a failure without JSON, and without the staff's reason."""
+    try:
+        return await handler(args)
+    except ToolFailed as failed:
+        if isinstance(failed.__cause__, effectlog.EffectRejected):
+            return "Our staff have not approved this, so it was not done."
+        return f"That failed. {failed.message}"
+
+
+UNRECORDED: dict[str, Any] = {
+    "refund": "unrecorded",
+    "send_mail": "unrecorded",
+}  # What they call is recorded.
 agent = Agent(
     OpenAIChatModel(os.environ.get("MODEL_NAME", "any"), provider=OpenAIProvider(openai_client=client)),
     name="support",
-    instructions="You help the customers of a shop. Look an order up before you refund it.",
-    capabilities=[EffectlogDurability(tools={"send_mail": "unrecorded"}, event_stream_handler=stream)],
+    capabilities=[hooks, EffectlogDurability(tools=UNRECORDED, event_stream_handler=stream)],
+)
+INSTRUCTIONS = (
+    "You help the customers of a shop, in plain words. Look an order up before you refund it. "
+    "You may see only the end of the chat, so never claim that something hasn't happened."
 )
 PAYMENTS = Destination("payments", key_field="Idempotency-Key", retention=24 * 3600)
 TURNED_AWAY = (NOT_SENT, http_status(429))
@@ -107,9 +198,17 @@ async def look_up_order(order: Order) -> str:  # A read applies nothing, so a st
     return text_of(await asyncio.to_thread(shop.get, f"/orders/{order}"))
 
 
-@agent.tool_plain
+@effect(key=tool_call_key, destination=IDEMPOTENT, not_applied=BaseException, final=RefusedError)
+async def earlier_refund(
+    order: str,
+) -> str | None:  # An effect, so that a replay doesn't find its own refund.
+    response = await asyncio.to_thread(shop.get, f"/refunds/{order}")
+    return None if response.status_code == httpx.codes.NOT_FOUND else text_of(response)
+
+
 @effect(
     key="refund:{order}",
+    name="pay",
     destination=PAYMENTS,
     own_key=True,
     not_applied=TURNED_AWAY,
@@ -118,10 +217,18 @@ async def look_up_order(order: Order) -> str:  # A read applies nothing, so a st
     approval_if=lambda cents, **_: cents > LARGE_REFUND,
     approval_within=timedelta(minutes=15),  # The customer's next messages wait as long.
 )
-def refund(order: Order, cents: PositiveInt) -> str:  # Not async, so that a stop lets the request finish.
-    """Refund an order."""
+def pay(order: str, cents: int) -> dict[str, Any]:  # Not async, so that a stop lets the request finish.
     headers = {"Idempotency-Key": f"refund:{order}"}  # The same in each turn and each chat.
-    return text_of(shop.post("/refunds", json={"order": order, "cents": cents}, headers=headers))
+    response = shop.post("/refunds", json={"order": order, "cents": cents}, headers=headers)
+    return {"cents": cents, "answer": text_of(response)}
+
+
+@agent.tool_plain
+async def refund(order: Order, cents: PositiveInt) -> str:
+    """Refund an order."""
+    if earlier := await earlier_refund(order):
+        return f"Nothing more was paid, because this order has had its refund. {earlier}"
+    return str((await asyncio.to_thread(pay, order, cents))["answer"])
 
 
 @durable_task(name="mail", key="{call}", retry="patient")
@@ -140,7 +247,6 @@ async def send_mail(order: Order, text: str) -> str:
 # --- A turn -------------------------------------------------------------------------------------------------
 
 # A retry would replay the model's recorded mistakes, or resend a refused prompt, and so block the chat.
-REFUSED_PROMPT = http_status(400, 413)
 HOPELESS = (UnexpectedModelBehavior, UsageLimitExceeded, REFUSED_PROMPT)
 FIVE_HOURS = Retry.patient(max_delay=60, give_up_on=HOPELESS)
 
@@ -148,16 +254,15 @@ FIVE_HOURS = Retry.patient(max_delay=60, give_up_on=HOPELESS)
 @durable_task(name="turn", key="{chat}/{turn}", concurrency_key="{chat}", ordered=True, retry=FIVE_HOURS)
 async def answer(chat: str, turn: str, text: str) -> str:
     run = current_attempt().run_id
-    db.execute("INSERT OR IGNORE INTO replies (run, chat) VALUES (?, ?)", [run, chat])
+    if db.execute("SELECT 1 FROM stops WHERE chat = ? AND turn = ?", [chat, turn]).fetchone():
+        await (await log.get_run(run)).cancel(by="customer")
+    db.execute("INSERT OR IGNORE INTO replies (run) VALUES (?)", [run])
     save(status="thinking")
-    with capture_run_messages() as messages:
-        try:
-            return (await agent.run(text, message_history=history(chat, run), run_id=run)).output
-        finally:  # A stopped or failed turn may have refunded too, and the model must remember that.
-            own = [message for message in messages if message.run_id == run and message.parts]
-            if isinstance(sys.exception(), REFUSED_PROMPT):
-                own.pop()  # The refused message would fail each later turn too.
-            save(messages=ai.ModelMessagesTypeAdapter.dump_json(own))
+    earlier = await log.list_runs(task=answer, correlation_id=chat, before=run, limit=20)
+    history = [message for one in reversed(earlier) for message in remembered(one)]
+    paid = [line for one in reversed(earlier) for line in refunds(one)]
+    instructions = "\n".join([INSTRUCTIONS, *paid])  # A shortened history must not hide a refund.
+    return (await agent.run(text, message_history=history, instructions=instructions, run_id=run)).output
 
 
 # --- The endpoints ------------------------------------------------------------------------------------------
@@ -172,7 +277,6 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
 app = FastAPI(lifespan=lifespan)
 Id = Annotated[str, Path(pattern=r"^[\w.-]{1,64}$")]
 Text = Annotated[str, Body(embed=True, max_length=4000, pattern=r"\S")]
-ENDED = {"succeeded": "done", "cancelled": "stopped", "failed": "failed"}
 
 
 @app.exception_handler(RequestValidationError)
@@ -196,40 +300,39 @@ async def page() -> FileResponse:
     return FileResponse(pathlib.Path(__file__).with_suffix(".html"))
 
 
+@app.get("/chats/{chat}/turns")
+async def turns(chat: Id, since: AwareDatetime | None = None) -> list[dict[str, str]]:
+    """The page polls this. The extra second covers a turn that was committed after a younger one."""
+    since = since and since - timedelta(seconds=1)
+    runs = await log.list_runs(task=answer, correlation_id=chat, since=since, limit=1_000_000)
+    return [
+        {"id": run.args["turn"], "asked": run.args["text"], "at": run.created_at.isoformat(), **progress(run)}
+        for run in reversed(runs)
+    ]
+
+
 @app.get("/chats/{chat}")
-async def latest_turns(chat: Id) -> list[dict[str, str]]:
-    runs = await log.list_runs(task=answer, correlation_id=chat)
-    return [{"id": run.args["turn"], "text": run.args["text"]} for run in reversed(runs)]
+async def messages(chat: Id) -> list[dict[str, str]]:
+    return [{"id": turn["id"], "text": turn["asked"]} for turn in await turns(chat)]
 
 
 @app.put("/chats/{chat}/turns/{turn}", status_code=202)
-async def send(chat: Id, turn: Id, text: Text) -> None:
+async def send(chat: Id, turn: Id, text: Text, stop: Annotated[StrictBool, Body()] = False) -> None:
+    if stop:  # The message may arrive with its stop, and a worker would begin it before the cancel below.
+        db.execute("INSERT OR IGNORE INTO stops VALUES (?, ?)", [chat, turn])
     try:
-        await log.enqueue(answer.with_options(correlation_id=chat), chat, turn, text)
+        run = await log.enqueue(answer.with_options(correlation_id=chat), chat, turn, text)
     except effectlog.IdempotencyConflict:
         raise HTTPException(409, "This turn has another text.") from None
-
-
-async def progress(run: Run[str]) -> dict[str, str]:
-    record = await run.record()
-    row = db.execute("SELECT status, text FROM replies WHERE run = ?", [run.id]).fetchone()
-    status, text = row or ("queued", "")
-    if record.state.ended:
-        status = ENDED[record.state]
-    elif any(question.open for question in record.questions):
-        status = "waiting for approval"
-    elif record.state == "held":
-        status = "waiting for staff"
-    elif record.error and record.state != "running":
-        status = "trying again"
-    return {"status": status, "text": record.result or text}
+    if stop:
+        await run.cancel(by="customer")
 
 
 @app.get("/chats/{chat}/turns/{turn}/events", response_class=EventSourceResponse)
 async def events(run: Turn) -> AsyncIterator[dict[str, str]]:
     shown: dict[str, str] = {}
     while shown.get("status") not in ENDED.values():
-        if (now := await progress(run)) != shown:
+        if (now := progress(await run.record())) != shown:
             yield (shown := now)
         await asyncio.sleep(0.1)  # Any server may be writing the answer, so this one polls.
 

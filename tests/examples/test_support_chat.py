@@ -74,6 +74,8 @@ def test_a_repeated_turn_is_answered_once_and_bad_input_records_nothing(chat, se
         "unicode string": server.http.put("turns/3", content=rb'{"text": "\ud800"}', **json_body),
         "JSON decode error": server.http.put("turns/3", content=b"{", **json_body),
         "turn: String should match": server.http.put("turns/a%0Ab", json={"text": "Hello"}),
+        "stop: Input should be": server.http.put("turns/3", json={"text": "Hello", "stop": "no"}),
+        "since: Input should": server.http.get("turns?since=yesterday"),
         "no such turn": server.http.get("turns/3/events"),
         "has no such turn": server.http.post("turns/3/stop"),
         "waits for no approval": server.http.post("turns/z.1/approval", json={"ok": True}),
@@ -90,17 +92,14 @@ def test_a_repeated_turn_is_answered_once_and_bad_input_records_nothing(chat, se
     assert httpx.get(f"{server.url}/chats/bob").json() == []
     assert needs_nobody(chat)
     assert len(chat.command("runs", "--json").json) == 3
-    assert chat.shop.requests == {"orders": 1, "refunds": 1, "mail": 1}
+    assert chat.shop.requests == {"orders": 1, "refunded": 1, "refunds": 1, "mail": 1}
 
 
 def test_an_order_is_refunded_once_in_any_turn_and_the_model_hears_of_an_unknown_one(chat, server):
     for turn, order in enumerate(["a-1", "a-1", "b-7"]):
         server.say(str(turn), f"Refund {order}")
-    assert (server.reach("0"), server.reach("1"), "no such order" in server.reach("2")) == (
-        SMALL,
-        SMALL,
-        True,
-    )
+    assert (server.reach("0"), "Nothing more was paid" in server.reach("1")) == (SMALL, True)
+    assert server.reach("2") == "The shop says: That failed. There is no such order."
     assert (chat.shop.refunded, needs_nobody(chat)) == (["a-1"], True)
 
 
@@ -152,7 +151,7 @@ def test_a_second_message_waits_through_two_hours_of_429(chat, server):
     chat.pass_time(2 * MINUTE)
     assert {run["state"] for run in chat.command("runs", "--json").json} == {"succeeded"}
     assert (server.reach("1"), server.reach("2"), len(chat.model.requests) - refused) == (SMALL, ABOUT_ME, 4)
-    assert (chat.shop.requests, needs_nobody(chat)) == ({"orders": 1, "refunds": 1}, True)
+    assert (chat.shop.requests, needs_nobody(chat)) == ({"orders": 1, "refunded": 1, "refunds": 1}, True)
 
 
 @pytest.mark.gate_runs("after-refunds")
@@ -172,7 +171,7 @@ def test_a_kill_repeats_only_the_request_that_it_cuts_off_and_keeps_the_order(ch
         ["Refund a-1", "Hello"],
         4 + (where == "model"),
     )
-    assert chat.shop.requests == {path: 1 + (path == which) for path in ("orders", "refunds")}
+    assert chat.shop.requests == {path: 1 + (path == which) for path in ("orders", "refunded", "refunds")}
     assert (chat.shop.refunded, needs_nobody(chat)) == (["a-1"], True)
 
 
@@ -242,8 +241,9 @@ def test_a_stop_lets_the_refund_finish_and_the_model_remembers_it(chat, server):
     server.stop("1")
     server.say("2", "Hello")
     chat.trap.open()
-    assert (server.reach("1", "stopped"), server.reach("2")) == ("", ABOUT_ME)
-    assert '"name": "refund"' in json.dumps(chat.model.requests[-1])
+    paid = "1999 cents of order a-1 are refunded."
+    assert (server.reach("1", "stopped"), server.reach("2")) == (paid, ABOUT_ME)
+    assert chat.model.requests[-1][-2] == {"role": "assistant", "content": paid}
     assert (chat.shop.requests["refunds"], chat.shop.refunded, needs_nobody(chat)) == (1, ["a-1"], True)
 
 
@@ -273,7 +273,8 @@ def test_a_refused_prompt_fails_at_once_and_stays_out_of_the_next_turn(chat, ser
     for turn, text in enumerate(["Hello", "Something forbidden", "Refund a-1"]):
         server.say(str(turn), text)
     assert (server.reach("1", "failed"), server.reach("2")) == ("", SMALL)
-    assert (chat.model.prompts(), len(chat.model.requests)) == (["Hello", "Refund a-1"], 5)
+    # The refused prompt is sent with its history, and then without.
+    assert (chat.model.prompts(), len(chat.model.requests)) == (["Hello", "Refund a-1"], 6)
 
 
 def test_a_refused_tool_result_stays_out_of_the_next_turn_too(chat, server):

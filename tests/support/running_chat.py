@@ -19,6 +19,11 @@ from support.running_example import RunningExample
 from support.terminal import Terminal
 
 ENDS = ("done", "stopped", "failed")
+CUT_OFF = {"content": "I on"}
+
+
+def size(messages: list[dict]) -> int:
+    return sum(len(message.get("content") or "") for message in messages)
 
 
 class Trap:
@@ -41,12 +46,28 @@ class Trap:
         self._open.set()
 
 
+class ModelHandler(local_model.Handler):
+    is_cut_off = False
+
+    def event(self, choice):
+        if self.is_cut_off:
+            choice["finish_reason"] = "length"
+        self.is_cut_off = choice["delta"].items() >= CUT_OFF.items()
+        super().event(choice)
+
+
 class Model(local_model.Model):
     """It doesn't pause. Its trap's places are ("model", N): after the first delta of request number N."""
 
     def __init__(self, trap: Trap) -> None:
         super().__init__()
+        self.RequestHandlerClass = ModelHandler
+        self.reset(trap)
+
+    def reset(self, trap: Trap) -> None:
         self.trap = trap
+        self.context = 1_000_000
+        """How many characters of messages it takes. An answer is cut off where they end."""
         self.requests: list[list[dict]] = []
         self.status = 0
         """With which each request is turned away."""
@@ -57,7 +78,10 @@ class Model(local_model.Model):
         self.requests.append(messages)
         if self.status:
             raise local_model.RefusedError(self.status, "Not now.")
-        return super().answer(messages)
+        if size(messages) > self.context:
+            raise local_model.RefusedError(400, "The request exceeds the available context size.")
+        deltas = super().answer(messages)
+        return iter([CUT_OFF]) if size(messages) + len(local_model.ABOUT_ME) > self.context else deltas
 
     def slowly(self, deltas):
         number = len(self.requests)
@@ -73,16 +97,23 @@ class Model(local_model.Model):
 
 
 class Shop(local_shop.Shop):
-    """Its trap's places are ("before", PATH) and ("after", PATH) it has applied a request."""
+    """Its trap's places are ("before", PATH) and ("after", PATH) it has applied a request.
+
+    A read of an order's refund has the PATH "refunded".
+    """
 
     def __init__(self, trap: Trap) -> None:
         super().__init__()
-        self.trap = trap
+        self.reset(trap)
+
+    def reset(self, trap: Trap) -> None:
+        self.trap, self.refunds, self.mailed = trap, {}, []
         self.requests: Counter[str] = Counter()
         self.status = 0
 
     def answer(self, request, fields, key):
-        self.requests[path := request.split("/")[1]] += 1
+        path = "refunded" if request.startswith("GET /refunds") else request.split("/")[1]
+        self.requests[path] += 1
         self.trap.passes(("before", path))
         answer = (self.status, "Not now.") if self.status else super().answer(request, fields, key)
         self.trap.passes(("after", path))
@@ -134,7 +165,14 @@ class Chat:
         self.trap = Trap()
         self.model = stack.enter_context(in_thread(Model(self.trap)))
         self.shop = stack.enter_context(in_thread(Shop(self.trap)))
-        stack.callback(self.trap.open)
+        stack.callback(lambda: self.trap.open())  # noqa: PLW0108 - `reset` replaces the trap
+
+    def reset(self) -> None:
+        """Let the stand-ins forget everything, for the next test on the same server."""
+        self.trap.open()
+        self.trap = Trap()
+        self.model.reset(self.trap)
+        self.shop.reset(self.trap)
 
     def serve(self) -> Server:
         return Server(self, self._stack)
