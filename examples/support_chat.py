@@ -30,7 +30,7 @@ from pydantic_ai.models.openai import OpenAIChatModel
 from pydantic_ai.providers.openai import OpenAIProvider
 
 import effectlog
-from effectlog import Destination, EffectLog, Retry, Run, RunRecord, current_attempt, durable_task, effect
+from effectlog import Destination, EffectLog, EffectRecord, Retry, Run, current_attempt, durable_task, effect
 from effectlog.agents import tool_call_key
 from effectlog.agents.pydantic_ai import EffectlogDurability
 from effectlog.clients.failures import NOT_SENT, http_status
@@ -76,22 +76,23 @@ async def stream(ctx: RunContext[None], events: AsyncIterable[ai.AgentStreamEven
                 save(status=DOING.get(call.tool_name, "thinking"))
 
 
-def refunds(run: RunRecord) -> Iterator[str]:
-    """Say what the turn has paid. Its effects' records survive a stop, an error and a kill."""
+def receipts(run: effectlog.RunRecord) -> Iterator[str]:
+    """Say what the turn has paid and mailed. Its records survive a stop, an error and a kill."""
     for call in run.effects:
         order = call.key.removeprefix("refund:")
-        if call.name == "pay" and call.state == "completed":
-            cents = isinstance(call.result, dict) and call.result.get(
-                "cents"
-            )  # Staff may resolve it without.
-            yield (
-                f"{cents} cents of order {order} are refunded." if cents else f"Order {order} got its refund."
-            )
-        elif call.name == "pay" and call.in_doubt:
-            yield f"We don't know yet whether the refund of order {order} was paid."
+        match call:
+            case EffectRecord(name="pay", in_doubt=True):
+                yield f"We don't know yet whether the refund of order {order} was paid."
+            case EffectRecord(name="pay", result={"cents": cents}):
+                yield f"{cents} cents of order {order} are refunded."
+            case EffectRecord(name="pay", state="completed"):  # Staff have resolved a doubt.
+                yield f"Order {order} got its refund."
+    for mark in run.marks:
+        if mark.key.startswith("mailed:"):
+            yield f"A mail about order {mark.value} is queued."
 
 
-def progress(run: RunRecord) -> dict[str, str]:
+def progress(run: effectlog.RunRecord) -> dict[str, str]:
     row = db.execute("SELECT status, text FROM replies WHERE run = ?", [run.id]).fetchone()
     status, text = row or ("queued", "")
     if run.state.ended:
@@ -103,11 +104,11 @@ def progress(run: RunRecord) -> dict[str, str]:
     elif run.error and run.state != "running":
         status = "trying again"
     if run.state != "running":
-        text = run.result or "\n".join([text, *refunds(run)]).strip()
+        text = run.result or "\n".join([text, *receipts(run)]).strip()
     return {"status": status, "text": text}
 
 
-def remembered(run: RunRecord) -> list[ai.ModelMessage]:
+def remembered(run: effectlog.RunRecord) -> list[ai.ModelMessage]:
     """Return what the model has accepted of a turn, followed by the answer that the customer sees."""
     row = db.execute("SELECT messages FROM replies WHERE run = ?", [run.id]).fetchone()
     accepted = ai.ModelMessagesTypeAdapter.validate_json(row[0]) if row else []
@@ -241,6 +242,7 @@ def mail(call: str, order: str, text: str) -> None:
 async def send_mail(order: Order, text: str) -> str:
     """Send a mail to the customer of an order."""
     await log.enqueue(mail, f"{current_attempt().run_id}/{tool_call_key()}", order, text)
+    effectlog.fact(f"mailed:{tool_call_key()}", lambda: order)  # For `receipts`.
     return "The mail is queued."
 
 
@@ -260,8 +262,8 @@ async def answer(chat: str, turn: str, text: str) -> str:
     save(status="thinking")
     earlier = await log.list_runs(task=answer, correlation_id=chat, before=run, limit=20)
     history = [message for one in reversed(earlier) for message in remembered(one)]
-    paid = [line for one in reversed(earlier) for line in refunds(one)]
-    instructions = "\n".join([INSTRUCTIONS, *paid])  # A shortened history must not hide a refund.
+    done = [line for one in reversed(earlier) for line in receipts(one)]
+    instructions = "\n".join([INSTRUCTIONS, *done])  # A shortened history must not hide a refund.
     return (await agent.run(text, message_history=history, instructions=instructions, run_id=run)).output
 
 

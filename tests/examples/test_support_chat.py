@@ -247,6 +247,19 @@ def test_a_stop_lets_the_refund_finish_and_the_model_remembers_it(chat, server):
     assert (chat.shop.requests["refunds"], chat.shop.refunded, needs_nobody(chat)) == (1, ["a-1"], True)
 
 
+def test_the_model_remembers_a_mail_whose_result_it_has_never_accepted(chat, server):
+    chat.trap.place = "model", 1
+    server.say("1", "Mail me about a-1")
+    chat.trap.wait()
+    chat.model.status = 400
+    chat.trap.open()
+    assert server.reach("1", "failed") == (queued := "A mail about order a-1 is queued.")
+    chat.model.status = 0
+    server.say("2", "Hello")
+    server.reach("2")
+    assert chat.model.requests[-1][-2] == {"role": "assistant", "content": queued}
+
+
 # Troubles of the model and of the shop.
 
 
