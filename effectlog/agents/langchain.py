@@ -25,7 +25,7 @@ from effectlog.agents.recording import (
     record,
     record_tool,
 )
-from effectlog.agents.streams import ended_early
+from effectlog.agents.streams import GAVE_UP, ended_early
 from effectlog.errors import ConfigurationError
 
 try:
@@ -252,9 +252,9 @@ def _has_hint(tool: Any, *spellings: str) -> bool:
 def _whole(request: Any, response: Any) -> Any:
     """Return the model's response. Raise if its stream has ended before the answer did."""
     for model, field in _END_FIELDS.items():
-        if is_a(request.model, model) and not any(
-            one.response_metadata.get(field) for one in response.result
-        ):
+        ends = (one.response_metadata.get(field) for one in response.result)
+        is_checked = is_a(getattr(request.model, "bound", request.model), model)
+        if is_checked and not any(end and end not in GAVE_UP for end in ends):
             raise ended_early()
     return response
 

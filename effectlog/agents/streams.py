@@ -10,7 +10,8 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Generator
 from contextlib import aclosing, closing, suppress
-from typing import Any, Final
+from dataclasses import dataclass
+from typing import Any, Final, NoReturn
 
 import wrapt
 
@@ -27,8 +28,8 @@ _ANSWERS: Final = (
 )
 """The paths that stream an answer. A handler of its events may stream something else, such as speech."""
 _LAST_EVENTS: Final = ("message_stop", "response.completed", "response.incomplete", "response.failed")
-_GAVE_UP: Final = ("abort", "error", "insufficient_system_resource")
-"""The finish reasons by which vLLM and DeepSeek say that they have dropped the answer."""
+GAVE_UP: Final = ("abort", "error", "insufficient_system_resource")
+"""The finish reasons by which vLLM, Mistral and DeepSeek say that they have dropped the answer."""
 
 
 def ended_early() -> ConnectionAbortedError:
@@ -40,62 +41,78 @@ def ended_early() -> ConnectionAbortedError:
     )
 
 
-def _may_end_after(event: Any) -> bool:
-    """Whether the event marks the answer's end. Raises if it says that the server has given up."""
-    if event.data.startswith("[DONE]"):
-        return True
-    try:
-        data = event.json()
-    except ValueError:
-        return False  # The SDK has skipped it too, as it does a ping.
-    match data:
-        case {"choices": [{"finish_reason": str(reason)}, *_]} if reason in _GAVE_UP:
-            raise ConnectionAbortedError(
-                f"the model's server broke its answer off with the reason {reason!r}, so it was not recorded"
-            )
-        case {"choices": [{"finish_reason": reason}, *_]} | {"delta": {"stop_reason": reason}}:
-            return bool(reason)
-        case {"response": {"background": True}}:
-            return True  # The answer goes on at the provider, where pydantic-ai fetches the rest.
-        case {"type": kind}:
-            return kind in _LAST_EVENTS
-    return False
+@dataclass
+class _Answer:
+    """Follows the events of one stream."""
+
+    sdk: Any
+    request: Any
+    is_whole: bool = False
+
+    def before(self, event: Any) -> None:
+        """Judge ``[DONE]``, at which the SDK stops. Only chat completions have it as their own end mark."""
+        if event.data.startswith("[DONE]"):
+            self.is_whole |= self.request.url.path.endswith("/completions")
+            self.end()
+
+    def after(self, event: Any) -> None:
+        """Judge an event that the SDK has taken, and so has raised no error of its own for."""
+        try:
+            data = event.json()
+        except ValueError:
+            return  # The SDK has skipped it too, as it does a ping.
+        match data:
+            case {"choices": [{"finish_reason": reason}, *_]} if reason in GAVE_UP:
+                text = f"the model's server broke its answer off ({reason!r}), so it was not recorded"
+                self._break_off(ConnectionAbortedError(text))
+            case {"choices": [{"finish_reason": reason}, *_]} | {"delta": {"stop_reason": reason}}:
+                self.is_whole |= bool(reason)
+            case {"response": {"background": True}}:
+                self.is_whole = True  # It goes on at the provider, where pydantic-ai fetches the rest.
+            case {"type": kind}:
+                self.is_whole |= kind in _LAST_EVENTS
+
+    def end(self) -> None:
+        if not self.is_whole:
+            self._break_off(ended_early())
+
+    def _break_off(self, cause: Exception) -> NoReturn:
+        """Raise what the SDK does for a lost connection, so that a framework's fallback model takes over."""
+        raise self.sdk.APIConnectionError(message=str(cause), request=self.request) from cause
 
 
-def _checked(events: Generator[Any]) -> Generator[Any]:
-    whole = False
+def _checked(events: Generator[Any], answer: _Answer) -> Generator[Any]:
     with closing(events):
         for event in events:
-            yield event  # First, so that the SDK raises its own error for an error event.
-            whole |= _may_end_after(event)
-    if not whole:
-        raise ended_early()
+            answer.before(event)
+            yield event
+            answer.after(event)
+    answer.end()
 
 
-async def _checked_async(events: AsyncGenerator[Any]) -> AsyncGenerator[Any]:
-    whole = False
+async def _checked_async(events: AsyncGenerator[Any], answer: _Answer) -> AsyncGenerator[Any]:
     async with aclosing(events):
         async for event in events:
+            answer.before(event)
             yield event
-            whole |= _may_end_after(event)
-    if not whole:
-        raise ended_early()
-
-
-def _iter_events(wrapped: Any, stream: Any, args: Any, kwargs: Any) -> Any:
-    events, request = wrapped(*args, **kwargs), current_request()
-    if request and request.spec.name == MODEL_REQUEST and stream.response.url.path.endswith(_ANSWERS):
-        if isinstance(events, AsyncGenerator):
-            return _checked_async(events)
-        if isinstance(events, Generator):
-            return _checked(events)
-    return events
+            answer.after(event)
+    answer.end()
 
 
 def _watch(sdk: Any) -> None:
+    def iter_events(wrapped: Any, stream: Any, args: Any, kwargs: Any) -> Any:
+        events, request = wrapped(*args, **kwargs), current_request()
+        if request and request.spec.name == MODEL_REQUEST and stream.response.url.path.endswith(_ANSWERS):
+            answer = _Answer(sdk, stream.response.request)
+            if isinstance(events, AsyncGenerator):
+                return _checked_async(events, answer)
+            if isinstance(events, Generator):
+                return _checked(events, answer)
+        return events
+
     with suppress(AttributeError):
         for kind in (sdk.Stream, sdk.AsyncStream):
-            wrapt.wrap_function_wrapper(kind, "_iter_events", _iter_events)
+            wrapt.wrap_function_wrapper(kind, "_iter_events", iter_events)
 
 
 for _sdk in _SDKS:

@@ -214,8 +214,10 @@ def by_ollama(words, **end):
 
 
 @pytest.mark.parametrize("kind", ["langchain", "langchain-sync"])
-@pytest.mark.parametrize("provider", ["mistralai", "ollama"])
-async def test_langchains_models_without_a_check_of_their_own_get_one(kind, log, server, provider):
+@pytest.mark.parametrize(
+    ("provider", "twist"), [("mistralai", ""), ("mistralai", "error"), ("ollama", ""), ("ollama", "bound")]
+)
+async def test_langchains_models_without_a_check_of_their_own_get_one(kind, log, server, provider, twist):
     module = pytest.importorskip(f"langchain_{provider}")
     if provider == "ollama":
         model = module.ChatOllama(model="model", base_url=server.url)
@@ -223,7 +225,8 @@ async def test_langchains_models_without_a_check_of_their_own_get_one(kind, log,
         server.streams = [lines[:1], lines]
     else:
         model = module.ChatMistralAI(model="model", api_key="key", base_url=server.url, streaming=True)
-        server.streams = [answer("chat", 2), answer("chat")]
+        server.streams = [answer("chat", 2) + NO_END.get(twist, []), answer("chat")]
+    model = model.bind(stop=["\n\n"]) if twist == "bound" else model
     assert ((await worked(log, asking(kind, model))).result, server.requests) == (WHOLE, 2)
 
 
@@ -264,9 +267,26 @@ async def test_a_handlers_own_stream_needs_no_end_mark(log, server):
     assert (record.result, drawn, server.requests) == (WHOLE, ["image_generation.completed"], 2)
 
 
-async def test_pydantic_ais_own_finding_counts_where_the_sdk_sees_an_end(log, server):
-    server.streams = [[*answer("responses", 2), DONE], answer("responses")]
-    record = await worked(log, asking("pydantic-ai", model_of("pydantic-ai", "responses", server)))
+@pytest.mark.parametrize("api", ["responses", "messages"])
+async def test_a_gateways_done_ends_no_answer_of_another_api(kind, log, server, api):
+    server.streams = [[*answer(api, 2), DONE], [*answer(api), DONE]]
+    record = await worked(log, asking(kind, model_of(kind, api, server)))
+    assert (record.result, server.requests) == (WHOLE, 2)
+
+
+@each_api
+async def test_a_fallback_model_takes_over_from_an_empty_stream(log, server, api):
+    models = [model_of("pydantic-ai", api, server) for _ in range(2)]
+    both = pytest.importorskip("pydantic_ai.models.fallback").FallbackModel(*models)
+    server.streams = [[], answer(api)]
+    record = await worked(log, asking("pydantic-ai", both), attempts=1)
+    assert (record.result, server.requests) == (WHOLE, 2)
+
+
+async def test_pydantic_ais_own_finding_counts_for_a_stream_that_is_not_watched(log, server, monkeypatch):
+    monkeypatch.setattr("effectlog.agents.streams._ANSWERS", ())
+    server.streams = [answer("messages", 2), answer("messages")]
+    record = await worked(log, asking("pydantic-ai", model_of("pydantic-ai", "messages", server)))
     assert (record.result, server.requests) == (WHOLE, 2)
 
 
