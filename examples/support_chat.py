@@ -76,6 +76,10 @@ async def stream(ctx: RunContext[None], events: AsyncIterable[ai.AgentStreamEven
                 save(status=DOING.get(call.tool_name, "thinking"))
 
 
+def is_stopped(chat: str, turn: str) -> bool:
+    return bool(db.execute("SELECT 1 FROM stops WHERE chat = ? AND turn = ?", [chat, turn]).fetchone())
+
+
 def receipts(run: effectlog.RunRecord) -> Iterator[str]:
     """Say what the turn has paid and mailed. Its records survive a stop, an error and a kill."""
     for call in run.effects:
@@ -97,6 +101,8 @@ def progress(run: effectlog.RunRecord) -> dict[str, str]:
     status, text = row or ("queued", "")
     if run.state.ended:
         status = ENDED[run.state]
+    elif is_stopped(run.args["chat"], run.args["turn"]):
+        status = "stopping"
     elif any(question.open for question in run.questions):
         status = "waiting for approval"
     elif run.state == "held":
@@ -104,7 +110,8 @@ def progress(run: effectlog.RunRecord) -> dict[str, str]:
     elif run.error and run.state != "running":
         status = "trying again"
     if run.state != "running":
-        text = run.result or "\n".join([text, *receipts(run)]).strip()
+        text = run.result or text  # A model may keep quiet about a payment, even in a whole answer.
+        text = "\n".join([text, *(line for line in receipts(run) if line not in text)]).strip()
     return {"status": status, "text": text}
 
 
@@ -146,9 +153,11 @@ def if_refused(ctx: RunContext[None], *, request_context: ModelRequestContext, e
 def if_out_of_room(
     ctx: RunContext[None], *, request_context: ModelRequestContext, response: ai.ModelResponse
 ) -> ai.ModelResponse:
-    if response.finish_reason == "length" and len(kept_turns(ctx, request_context)) > 1:
+    if response.finish_reason != "length":
+        return response
+    if len(kept_turns(ctx, request_context)) > 1:
         raise RetryModelRequest
-    return response
+    raise UnexpectedModelBehavior("The model has no room to finish its answer.")
 
 
 @hooks.on.tool_execute
@@ -162,10 +171,8 @@ async def explain(ctx: RunContext[None], *, args: Any, handler: Any, **_: Any) -
         return f"That failed. {failed.message}"
 
 
-UNRECORDED: dict[str, Any] = {
-    "refund": "unrecorded",
-    "send_mail": "unrecorded",
-}  # What they call is recorded.
+# What these tools call is recorded in their place.
+UNRECORDED: dict[str, Any] = {"refund": "unrecorded", "send_mail": "unrecorded"}
 agent = Agent(
     OpenAIChatModel(os.environ.get("MODEL_NAME", "any"), provider=OpenAIProvider(openai_client=client)),
     name="support",
@@ -187,7 +194,7 @@ class RefusedError(Exception):
 
 
 def text_of(response: httpx.Response) -> str:
-    if response.status_code in (400, 404, 422):
+    if response.status_code in (400, 402, 404, 422):
         raise RefusedError(response.text)
     return response.raise_for_status().text
 
@@ -200,9 +207,7 @@ async def look_up_order(order: Order) -> str:  # A read applies nothing, so a st
 
 
 @effect(key=tool_call_key, destination=IDEMPOTENT, not_applied=BaseException, final=RefusedError)
-async def earlier_refund(
-    order: str,
-) -> str | None:  # An effect, so that a replay doesn't find its own refund.
+async def earlier_refund(order: str) -> str | None:  # An effect, or a replay would find its own refund.
     response = await asyncio.to_thread(shop.get, f"/refunds/{order}")
     return None if response.status_code == httpx.codes.NOT_FOUND else text_of(response)
 
@@ -243,7 +248,7 @@ async def send_mail(order: Order, text: str) -> str:
     """Send a mail to the customer of an order."""
     await log.enqueue(mail, f"{current_attempt().run_id}/{tool_call_key()}", order, text)
     effectlog.fact(f"mailed:{tool_call_key()}", lambda: order)  # For `receipts`.
-    return "The mail is queued."
+    return f"A mail about order {order} is queued."
 
 
 # --- A turn -------------------------------------------------------------------------------------------------
@@ -256,7 +261,7 @@ FIVE_HOURS = Retry.patient(max_delay=60, give_up_on=HOPELESS)
 @durable_task(name="turn", key="{chat}/{turn}", concurrency_key="{chat}", ordered=True, retry=FIVE_HOURS)
 async def answer(chat: str, turn: str, text: str) -> str:
     run = current_attempt().run_id
-    if db.execute("SELECT 1 FROM stops WHERE chat = ? AND turn = ?", [chat, turn]).fetchone():
+    if is_stopped(chat, turn):
         await (await log.get_run(run)).cancel(by="customer")
     db.execute("INSERT OR IGNORE INTO replies (run) VALUES (?)", [run])
     save(status="thinking")

@@ -90,7 +90,7 @@ def test_a_reader_chats_in_a_browser_and_an_answer_survives_both_kills(tmp_path)
     assert answered == [
         ["Refund a-1", "The shop says: 1999 cents of order a-1 are refunded.", ""],
         ["Refund a-2", "The shop says: 25000 cents of order a-2 are refunded.", ""],
-        ["Mail me about a-2", "The shop says: The mail is queued.", ""],
+        ["Mail me about a-2", "The shop says: A mail about order a-2 is queued.", ""],
         ["Hello again", ABOUT_ME, ""],
     ]
     assert terminal.inside("doctor").code == 0

@@ -181,7 +181,8 @@ def test_a_kill_during_the_mail_holds_only_the_mail_until_staff_resolve_it(chat,
     chat.trap.wait()
     server.restart()
     server.say("2", "Hello")
-    assert (server.reach("1"), server.reach("2")) == ("The shop says: The mail is queued.", ABOUT_ME)
+    queued = "The shop says: A mail about order a-1 is queued."
+    assert (server.reach("1"), server.reach("2")) == (queued, ABOUT_ME)
     assert not needs_nobody(chat)
     (doubt,) = chat.command("doubts", "--json").json
     assert chat.command("resolve", doubt["run_id"], "mail", "--applied", "null", "--by", "ann").code == 0
@@ -320,6 +321,20 @@ def test_an_outage_of_the_shop_only_delays_the_refund(chat, server, status):
     chat.shop.status = 0
     assert (needs_nobody(chat), server.reach("1"), chat.shop.refunded) == (True, LARGE, ["a-2"])
     assert len(chat.model.requests) == 3
+
+
+def test_a_declined_refund_is_explained_and_leaves_no_doubt(chat, server):
+    chat.shop.refund = lambda *_: (402, "The card is closed.")
+    server.say("1", "Refund a-1")
+    assert server.reach("1") == "The shop says: That failed. The card is closed."
+    assert (chat.shop.requests["refunds"], needs_nobody(chat)) == (1, True)
+
+
+def test_an_answer_that_keeps_quiet_about_a_refund_is_followed_by_its_receipt(chat, server):
+    slowly = chat.model.slowly
+    chat.model.slowly = lambda deltas: slowly([{"content": "Bye."}] if chat.shop.refunded else deltas)
+    server.say("1", "Refund a-1")
+    assert server.reach("1") == "Bye.\n1999 cents of order a-1 are refunded."
 
 
 # Several servers.

@@ -279,6 +279,14 @@ def test_a_prompt_that_is_past_the_context_fails_only_its_own_turn(chat, tab):
     assert (chat.model.prompts(), len(chat.model.requests)) == (["Hello", "Hi"], 4)
 
 
+@pytest.mark.gate_runs("0ms")
+def test_an_answer_that_has_no_room_even_without_a_history_is_not_shown_as_whole(chat, tab):
+    chat.model.context = 2000
+    send(tab, "x" * 1700)
+    shows(tab, ("x" * 1700, "I on", SORRY))
+    assert len(chat.model.requests) == 1
+
+
 @pytest.mark.gate_runs("refund-0ms")
 @pytest.mark.parametrize("tool", ["refund", "mail"])
 def test_a_history_that_is_shortened_after_a_tool_repeats_no_tool_through_a_kill(chat, server, tab, tool):
@@ -320,6 +328,7 @@ def test_the_customer_and_the_model_learn_of_a_refund_whose_turn_gets_no_answer(
     elif end == "stop":
         with tab.expect_response(lambda response: is_stop(response.request)):
             stop(tab)
+        assert server.reach(stored(server)[0]["id"], "stopping") == ""
     chat.model.status = {"refusal": 400, "outage": 503}.get(end, 0)
     chat.trap.open()
     if end == "outage":
