@@ -202,6 +202,8 @@ async def test_delayed_runs_all_succeed_and_none_starts_early_despite_worker_kil
     for n, wave in enumerate(waves):
         killed_at = wave + timedelta(seconds=0.02 * n)  # From before the claim to amid the effects.
         await asyncio.sleep((killed_at - datetime.now(UTC)).total_seconds())
+        if wave == waves[-1]:  # On a busy machine, the workers may not even have started by now.
+            await eventually(lambda: any(due[what] == waves[-1] for what in field.whats()), interval=0.002)
         for worker in workers:
             worker.kill()
         workers = [field.worker() for _ in workers]
