@@ -251,10 +251,10 @@ def _has_hint(tool: Any, *spellings: str) -> bool:
 
 def _whole(request: Any, response: Any) -> Any:
     """Return the model's response. Raise if its stream has ended before the answer did."""
-    for model, field in _END_FIELDS.items():
+    model = getattr(request.model, "bound", request.model)
+    for field in (field for name, field in _END_FIELDS.items() if is_a(model, name)):
         ends = (one.response_metadata.get(field) for one in response.result)
-        is_checked = is_a(getattr(request.model, "bound", request.model), model)
-        if is_checked and not any(end and end not in GAVE_UP for end in ends):
+        if not any(end and end not in GAVE_UP for end in ends):
             raise ended_early()
     return response
 

@@ -64,6 +64,18 @@ async def worked(log, ask, attempts=2):
     return await run.record()
 
 
+def refund_tool():
+    """Return a tool that even a call without its arguments would reach, and the amounts that it got."""
+    refunded = []
+
+    @effect(key=tool_call_key, in_doubt="hold")
+    def refund(cents: int = 0) -> None:
+        """Refund the order."""
+        refunded.append(cents)
+
+    return refund, refunded
+
+
 EARLY = {
     "before any event": lambda api: [],
     "before the text": lambda api: answer(api, 1),
@@ -80,13 +92,7 @@ EARLY = {
 @pytest.mark.parametrize("place", EARLY)
 @each_api
 async def test_a_stream_that_ends_early_is_resent_and_calls_no_tool(kind, log, server, api, place, ending):
-    refunded = []
-
-    @effect(key=tool_call_key, in_doubt="hold")
-    def refund(cents: int = 0) -> None:
-        """Refund the order."""
-        refunded.append(cents)
-
+    refund, refunded = refund_tool()
     server.streams, server.first_ending = [EARLY[place](api), answer(api)], ending
     record = await worked(log, asking(kind, model_of(kind, api, server), [refund]))
     assert (record.result, refunded, server.requests) == (WHOLE, [], 2)
@@ -127,13 +133,7 @@ async def test_any_end_mark_is_enough(kind, log, server, stream):
 
 @each_api
 async def test_a_whole_tool_call_is_made_once(kind, log, server, api):
-    refunded = []
-
-    @effect(key=tool_call_key, in_doubt="hold")
-    def refund(cents: int) -> None:
-        """Refund the order."""
-        refunded.append(cents)
-
+    refund, refunded = refund_tool()
     server.streams = [answer(api, tool=True), answer(api, 2), answer(api)]
     record = await worked(log, asking(kind, model_of(kind, api, server), [refund]))
     assert (record.result, refunded, server.requests) == (WHOLE, [1999], 3)
