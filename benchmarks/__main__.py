@@ -1,6 +1,6 @@
 """``python -m benchmarks``: every figure of speed, each beside what it is compared with.
 
-Takes about half an hour on two quiet cores; ``--quick`` two minutes, to see that everything runs.
+Takes about 40 minutes on two quiet cores; ``--quick`` three minutes, to see that everything runs.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import argparse
 import sys
 
 from benchmarks import scale
+from benchmarks.census import __main__ as census
 from benchmarks.peers import __main__ as peers
 from benchmarks.throughput import __main__ as throughput
 
@@ -23,7 +24,8 @@ def main(arguments: list[str] | None = None) -> int:
     print()
     few = "--runs 200 --effects 100 --samples 5 --calls 30 --repetitions 1"
     peers.main(few.split() if quick else [])
-    return 0
+    print()
+    return census.main(["--quick"] if quick else [])
 
 
 if __name__ == "__main__":

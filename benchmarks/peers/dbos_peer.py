@@ -25,21 +25,27 @@ _THREADS = 4
 """Steps that do nothing only compete for the interpreter. A few threads did up to half more than 100."""
 
 
+def database_url(store: str) -> str:
+    """Return the store's address as DBOS takes it. An SQLite file is put into WAL mode."""
+    if "://" in store:
+        return store
+    # It sets no journal mode itself. The file keeps this one, and ``synchronous`` stays FULL.
+    with contextlib.closing(sqlite3.connect(store)) as connection:
+        connection.execute("PRAGMA journal_mode = WAL")
+    return f"sqlite:///{store}"
+
+
 @contextlib.contextmanager
 def _launched(
     store: str, numbers: Callable[[], Iterable[int]] = lambda: range(EFFECTS), *, plain: bool = False
 ) -> Iterator[Callable[[], Any]]:
     """Yields a function that starts a workflow with one step for each number, or with ``plain`` calls it."""
-    if "://" not in store:
-        # It sets no journal mode itself. The file keeps this one, and ``synchronous`` stays FULL.
-        with contextlib.closing(sqlite3.connect(store)) as connection:
-            connection.execute("PRAGMA journal_mode = WAL")
     durable = import_module("dbos").DBOS
     # Its pool keeps the 20 connections that it comes with: 50 and 100 were no faster.
     durable(
         config={
             "name": "peer",
-            "system_database_url": store if "://" in store else f"sqlite:///{store}",
+            "system_database_url": database_url(store),
             "log_level": "ERROR",
             "max_executor_threads": _THREADS,
         }
