@@ -113,7 +113,9 @@ class System:
 
     def __init__(self, store: str, stack: contextlib.ExitStack) -> None:
         self.url = database_url(store)
-        DBOS(config={"name": "peer", "system_database_url": self.url, "log_level": "ERROR"})
+        # On SQLite it looks for messages by polling, once a second by default.
+        polling = {"notification_listener_polling_interval_sec": 0.02}
+        DBOS(config={"name": "peer", "system_database_url": self.url, "log_level": "ERROR", **polling})
         DBOS.launch()
         stack.callback(DBOS.destroy)
         self.case = stack.enter_context(contextlib.ExitStack())
