@@ -8,14 +8,14 @@ import types
 import typing
 from annotationlib import Format, ForwardRef, get_annotations
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
-from itertools import cycle
-from typing import Any
+from itertools import chain, count, cycle, repeat
+from typing import Any, cast
 
 import msgspec
 
@@ -24,12 +24,12 @@ from effectlog.codec.classes import (
     REGISTER,
     BadValueError,
     classes_in,
-    field_names,
     is_namedtuple,
     is_pydantic,
     is_record,
     is_storable,
     item,
+    layout_of,
     real_class,
     registered_form,
     type_name,
@@ -44,6 +44,9 @@ from effectlog.errors import DecodingError, EncodingError
 
 _PLAIN = (str, int, float, bool, bytes)
 _TOWER: dict[Any, tuple[type, ...]] = {float: (int, float), complex: (int, float, complex)}
+_ATOMS = (*_PLAIN, type(None))
+_KEY = object()
+_MOST_CHECKS = 4096
 _OPEN = (Any, object, inspect.Parameter.empty)
 
 
@@ -52,7 +55,7 @@ def misfit(value: object, annotation: Any) -> str | None:
     if type(value) is annotation and annotation in _PLAIN:
         return None
     try:
-        found = _first_misfit(value, annotation, {})
+        found = _check_of(annotation).first_misfit(value, {})
     except Exception:  # An annotation can be any object, so inspecting it can raise any error.
         return None
     if found is None:
@@ -71,32 +74,104 @@ def declared(annotation: Any) -> str:
     return annotation.__qualname__ if isinstance(annotation, type) else str(annotation)
 
 
-def _first_misfit(value: Any, annotation: Any, seen: dict[tuple[int, int], Any]) -> tuple[str, str] | None:
-    """Return the path and actual type of the first part of ``value`` that does not match the annotation."""
-    annotation = _unwrapped(annotation)
-    if isinstance(annotation, str) or any(annotation is open_ for open_ in _OPEN):
-        return None
-    origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
-    if origin in (typing.Union, types.UnionType):
-        if Any in parts:  # As in every plain call, whose result would otherwise be walked in vain.
+type _Misfit = tuple[str, str]
+"""The path and the actual type of a part that does not match its annotation."""
+type _Parts = tuple[Callable[[Any], str], Callable[[Any], Iterable[tuple[Any, Any, _Check]]]]
+"""For one class: how to name a place, and how to list each declared part with its place and its check."""
+
+
+class _Check:
+    """One annotation, read once. Its parts are read when a value first needs them, as they may name it."""
+
+    def __init__(self, annotation: Any) -> None:
+        self._given = annotation  # Kept, so that its id is not reused.
+        self._annotation = annotation = _unwrapped(annotation)
+        self._origin, self._args = typing.get_origin(annotation), typing.get_args(annotation)
+        self._is_union = self._origin is types.UnionType
+        self._has_keys = hasattr(annotation, "__required_keys__")
+        self._is_open = (
+            isinstance(annotation, str)
+            or any(annotation is open_ for open_ in _OPEN)
+            or (self._is_union and Any in self._args)
+        )
+        self.sure: set[type] = set()
+        """The classes of which every instance fits, and has no part to check."""
+        self._parts: dict[type, _Parts] = {}
+
+    def first_misfit(self, value: Any, seen: dict[tuple[int, int], Any]) -> _Misfit | None:
+        cls = type(value)
+        if self._is_open:
+            self.sure.add(cls)
             return None
+        if self._is_union:
+            return self._in_union(value, seen)
+        if self._origin is typing.Literal:
+            fits = any(cls is type(part) and value == part for part in self._args)
+            return None if fits else ("", _kind(value))
+        if self._has_keys:
+            fits = isinstance(value, dict) and _required(self._annotation) <= value.keys()
+        else:
+            fits = _is_instance(value, self._origin or self._annotation)
+        if not fits or _has_other_length(value, self._args):
+            return "", _kind(value)
+        segment, parts = self._parts.get(cls) or self._parts.setdefault(cls, self._parts_of(cls))
+        for place, part, check in parts(value):
+            if type(part) not in check.sure and (found := check.first_misfit(part, seen)):
+                return segment(place) + found[0], found[1]
+        return None
+
+    def _in_union(self, value: Any, seen: dict[tuple[int, int], Any]) -> _Misfit | None:
         # Without ``seen``, arms that share a recursive field would double the work at each level.
-        if (place := (id(value), id(annotation))) not in seen:
-            seen[place] = [_first_misfit(value, part, seen) for part in parts], value, annotation
-        arms: list[tuple[str, str] | None] = seen[place][0]  # The entry also keeps both ids in use.
-        return None if None in arms else next((arm for arm in arms if arm and arm[0]), arms[0])
-    if origin is typing.Literal:
-        fits = any(type(value) is type(part) and value == part for part in parts)
-    elif hasattr(annotation, "__required_keys__"):
-        fits = isinstance(value, dict) and _required(annotation) <= value.keys()
-    else:
-        fits = _is_instance(value, origin or annotation) and not _has_other_length(value, parts)
-    if not fits:
-        return "", _kind(value)
-    for path, inner, part in _declared_parts(value, annotation, parts):
-        if (found := _first_misfit(inner, part, seen)) is not None:
-            return path + found[0], found[1]
-    return None
+        if (place := (id(value), id(self))) not in seen:
+            found: list[_Misfit] = []
+            for arm in map(_check_of, self._args):
+                if (one := arm.first_misfit(value, seen)) is None:
+                    self.sure |= arm.sure
+                    found.clear()
+                    break
+                found.append(one)
+            deepest = next((one for one in found if one[0]), found[0] if found else None)
+            seen[place] = deepest, value, self  # The entry also keeps both ids in use.
+        return cast("_Misfit | None", seen[place][0])
+
+    def _parts_of(self, cls: Any) -> _Parts:
+        checks = [_check_of(one) for one in self._args]
+        if self._has_keys:
+            hints = {name: _check_of(hint) for name, hint in _hints(self._annotation).items()}
+            return item, lambda value: ((key, value[key], hints[key]) for key in hints if key in value)
+        if is_namedtuple(cls) or is_record(cls):
+            fields = cls._fields if is_namedtuple(cls) else layout_of(cls).names
+            hints = {name: _check_of(_hints(cls)[name]) for name in fields if name in _hints(cls)}
+            return ".{}".format, lambda value: zip(
+                hints, map(getattr, repeat(value), hints), hints.values(), strict=True
+            )
+        if issubclass(cls, Mapping) and len(checks) == 2:  # noqa: PLR2004 - key and value types
+            return _key_or_item, lambda value: chain(
+                zip(repeat(_KEY), value, repeat(checks[0])), zip(value, value.values(), repeat(checks[1]))
+            )
+        if cls is tuple and ... not in self._args:
+            return item, lambda value: zip(count(), value, checks)
+        if issubclass(cls, (Sequence, AbstractSet)) and checks:
+            return item, lambda value: zip(count(), value, repeat(checks[0]))
+        if cls in _ATOMS or cls is self._annotation:
+            self.sure.add(cls)
+        return item, lambda _: ()
+
+
+def _key_or_item(place: object) -> str:
+    return "key" if place is _KEY else item(place)
+
+
+_checks: dict[int, _Check] = {}
+"""By id, because an annotation may have no hash, and equal ones may differ in their order."""
+
+
+def _check_of(annotation: Any) -> _Check:
+    if (check := _checks.get(id(annotation))) is None:
+        if len(_checks) > _MOST_CHECKS:
+            _checks.clear()
+        check = _checks[id(annotation)] = _Check(annotation)
+    return check
 
 
 def _unwrapped(annotation: Any) -> Any:
@@ -126,30 +201,6 @@ def _has_other_length(value: Any, parts: tuple[Any, ...]) -> bool:
     return type(value) is tuple and bool(parts) and ... not in parts and len(parts) != len(value)
 
 
-def _declared_parts(value: Any, annotation: Any, parts: tuple[Any, ...]) -> Iterator[tuple[str, Any, Any]]:
-    """Yield ``(path, part, type)`` for each part of the value that has a declared type."""
-    cls: Any = type(value)
-    if isinstance(value, dict) and hasattr(annotation, "__required_keys__"):
-        hints = _hints(annotation)
-        yield from ((item(name), value[name], hints[name]) for name in hints if name in value)
-    elif is_namedtuple(cls) or is_record(cls):
-        hints, names = _hints(cls), cls._fields if is_namedtuple(cls) else field_names(cls)
-        yield from ((f".{name}", getattr(value, name), hints[name]) for name in names if name in hints)
-    elif isinstance(value, Mapping) and len(parts) == 2:  # noqa: PLR2004 - key and value types
-        for key, inner in value.items():
-            yield "key", key, parts[0]
-            yield item(key), inner, parts[1]
-    elif cls is tuple and ... not in parts:
-        yield from ((f"[{n}]", *pair) for n, pair in enumerate(zip(value, parts, strict=False)))
-    elif isinstance(value, (Sequence, AbstractSet)) and parts and not _are_all(value, parts[0]):
-        yield from ((f"[{n}]", inner, parts[0]) for n, inner in enumerate(value))
-
-
-def _are_all(value: Any, declared: Any) -> bool:
-    """Whether all items have exactly the declared primitive type. This is a fast path for long lists."""
-    return declared in _PLAIN and set(map(type, value)) <= {declared}
-
-
 @lru_cache(maxsize=1024)
 def _hints(cls: Any, *, extras: bool = False) -> dict[str, Any]:
     try:
@@ -158,6 +209,7 @@ def _hints(cls: Any, *, extras: bool = False) -> dict[str, Any]:
         return {}
 
 
+@lru_cache(maxsize=1024)
 def _required(cls: Any) -> set[str]:
     """Return a TypedDict's required keys. ``__required_keys__`` misses NotRequired in string annotations."""
     hints = _hints(cls, extras=True)

@@ -12,6 +12,7 @@ from typing import Any
 
 from effectlog.codec import classes, http_responses, orm_rows, plain_like, stripe_objects
 from effectlog.codec.classes import Form
+from effectlog.codec.snapshots import snapshot
 
 _LIBRARIES: tuple[tuple[str, Callable[[type], Form | None]], ...] = (
     ("django.db.models", orm_rows.django_form),
@@ -87,7 +88,7 @@ def for_first_caller[T](value: T, copy: T) -> T:
 
     The caller that made the value may need what was left out, such as an API key.
     """
-    if not stored_classes or type(value) in _ATOMS:
+    if not stored_classes or type(value) in _ATOMS or snapshot(value):
         return copy
     seen: dict[int, object] = {}  # It holds the parts, so that their ids are not reused.
     waiting: list[Any] = [value]

@@ -17,7 +17,8 @@ from hypothesis import strategies as st
 
 import effectlog
 from effectlog.codec import fingerprint
-from effectlog.codec.json_codec import Tagger, to_sorted_ascii
+from effectlog.codec.json_codec import Tagger
+from effectlog.codec.json_text import to_sorted_ascii
 from effectlog.errors import EncodingError
 
 PROGRAM = textwrap.dedent("""

@@ -15,7 +15,8 @@ import pytest
 
 from effectlog import EffectLog, EncodingError, Retry, RunFailed, durable_task, effect
 from effectlog.codec import JsonCodec, fingerprint, misfit
-from effectlog.codec.json_codec import Tagger, to_sorted_ascii
+from effectlog.codec.json_codec import Tagger
+from effectlog.codec.json_text import to_sorted_ascii
 
 CODEC = JsonCodec()
 CALLS_PER_PART = 60

@@ -5,47 +5,20 @@ The write itself is never stored or redone, because it may hold a secret.
 
 from __future__ import annotations
 
-import io
-import pickle
 from contextlib import suppress
-from datetime import date, time, timedelta
-from decimal import Decimal
-from enum import Enum
-from typing import Any
-from uuid import UUID
 
 from effectlog._base.model import MarkKind
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.features.approvals.ask import approved_without, ask_about_step
 from effectlog._core.features.approvals.detours import WRITES, about_writes
 from effectlog.codec import fingerprint
-from effectlog.codec.classes import is_record
 from effectlog.codec.orm_rows import WatchedRows
+from effectlog.codec.snapshots import Snapshot, snapshot
 from effectlog.errors import EffectRejected, EncodingError
 from effectlog.store import mark_forms as forms
 from effectlog.store.rows import EffectRow
 
 _IMMUTABLE = frozenset({str, int, float, bool, bytes, type(None)})
-
-
-class _Snapshot(pickle.Pickler):
-    """Serialises plain data many times faster than a fingerprint does. The bytes are only compared."""
-
-    def reducer_override(self, value: Any) -> Any:
-        if value is list:
-            return NotImplemented
-        if is_record(cls := type(value)):
-            return list, (id(cls), object.__getstate__(value))
-        if issubclass(cls, (date, time, timedelta, Decimal, UUID, Enum)):
-            return list, (repr(value),)
-        raise TypeError  # Such as a row, whose own pickling may query.
-
-
-def _snapshot(value: Any) -> bytes | None:
-    with suppress(Exception):
-        _Snapshot(file := io.BytesIO()).dump(value)
-        return file.getvalue()
-    return None
 
 
 def watch(state: CallState) -> None:
@@ -54,9 +27,7 @@ def watch(state: CallState) -> None:
         with suppress(Exception):  # The request is recorded as started, so it must be made.
             values = ((name, state.call.arguments[name]) for name in state.call.fingerprints)
             state.watched = {
-                name: _snapshot(one) or WatchedRows(one)
-                for name, one in values
-                if type(one) not in _IMMUTABLE
+                name: snapshot(one) or WatchedRows(one) for name, one in values if type(one) not in _IMMUTABLE
             }
 
 
@@ -67,11 +38,11 @@ def notes(state: CallState) -> list[tuple[MarkKind, str]]:
     return [forms.WRITES.id(name, state.attempt.journal[state.call.key].name) for name in names]
 
 
-def _has_changed(state: CallState, name: str, before: bytes | WatchedRows) -> bool:
+def _has_changed(state: CallState, name: str, before: Snapshot | WatchedRows) -> bool:
     try:
         value, recorded = state.call.arguments[name], state.call.fingerprints[name]
-        if isinstance(before, bytes):  # Equal values may have other snapshots, as after a cached property.
-            return _snapshot(value) != before and fingerprint(value) != recorded
+        if isinstance(before, list):
+            return snapshot(value) != before and fingerprint(value) != recorded
         return before.has_unsaved() or (not before.mapped and fingerprint(value) != recorded)
     except Exception as error:  # The caller must get the outcome, whatever happens here.
         return isinstance(error, EncodingError)  # The argument had a fingerprint before.

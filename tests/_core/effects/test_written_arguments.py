@@ -322,13 +322,13 @@ def test_unchanged_plain_data_is_not_walked_or_fingerprinted_again(
     monkeypatch: pytest.MonkeyPatch, make: Any
 ) -> None:
     work, rows = Counter[str](), [make() for _ in range(1000)]
-    for name in ("fingerprint", "WatchedRows", "_snapshot"):
+    for name in ("fingerprint", "WatchedRows", "snapshot"):
         real = getattr(written_arguments, name)
         counted = lambda value, name=name, real=real: work.update([name]) or real(value)  # noqa: E731
         monkeypatch.setattr(written_arguments, name, counted)
     export = effect(key="{number}")(lambda number, order: number)
     assert not is_held_at_replay(lambda: [export(number, rows) for number in range(3)])
-    assert work == {"_snapshot": 6}
+    assert work == {"snapshot": 6}
 
 
 # --- Rows ---------------------------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ from effectlog._base.validation import seconds
 from effectlog._core.keys.template import Field, Template, is_whole
 from effectlog.clock import Duration
 from effectlog.codec import form_of
-from effectlog.codec.classes import is_namedtuple, is_pydantic, is_record, state_of
+from effectlog.codec.classes import EXTRA, is_namedtuple, is_pydantic, is_record, state_of
 from effectlog.codec.orm_rows import rows_in
 from effectlog.errors import ConfigurationError
 
@@ -206,8 +206,7 @@ def _text(value: Any, shown: Callable[[Any], str] = repr) -> str:  # noqa: PLR09
         return _called(cls, [(name, getattr(value, name)) for name in cls.__pydantic_fields__], shown(value))
     if is_record(cls):
         state = state_of(value)
-        extra = [pair for given in state.undeclared.values() for pair in given.items()]
-        return _called(cls, [*state.fields.items(), *extra], shown(value))
+        return _called(cls, [*state.fields.items(), *(state.others.get(EXTRA) or {}).items()], shown(value))
     if isinstance(value, Mapping):
         return "{" + ", ".join(sorted(f"{_text(key)}: {_text(part)}" for key, part in value.items())) + "}"
     if isinstance(value, set | frozenset):

@@ -1,0 +1,77 @@
+"""Writes tagged JSON exactly as the standard library's ``json`` does, at msgspec's speed and in pieces.
+
+Stored fingerprints are hashes of that text. msgspec writes the same bytes, except for text outside ASCII and
+for floats that need an exponent.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64encode
+from collections.abc import Callable
+from json import JSONEncoder
+from json.encoder import encode_basestring_ascii
+from typing import Any, Literal
+
+import msgspec
+
+PIECE = 3 * 2**16
+"""The bytes to write at a time. Base64 can be cut only at a multiple of three."""
+
+_GAP = msgspec.Raw(b"\0")  # JSON escapes this byte everywhere else.
+_TO_ESCAPE = re.compile(r'[\x7f-\U0010ffff][^"\\]*')
+
+
+class Apart:
+    """A part that msgspec must not write: a float with an exponent, or a long text, bytes or list."""
+
+    __slots__ = ("step", "value")
+
+    def __init__(self, value: Any, step: int = PIECE) -> None:
+        self.value, self.step = value, step
+
+    def whole(self) -> Any:
+        return b64encode(self.value).decode("ascii") if type(self.value) is bytes else self.value
+
+
+to_sorted_ascii = JSONEncoder(
+    allow_nan=False, separators=(",", ":"), sort_keys=True, default=Apart.whole
+).encode
+"""The whole text of one part, by which the parts of a set are ordered."""
+
+
+def write(
+    node: Any, out: Callable[[bytes], object], order: Literal["sorted"] | None, *, bare: bool = False
+) -> None:
+    """Pass the text of ``node`` to ``out``, piece by piece. ``bare`` omits the outer brackets or quotes."""
+    later: list[Apart] = []
+
+    def postpone(part: Apart) -> msgspec.Raw:
+        later.append(part)
+        return _GAP
+
+    data = msgspec.json.encode(node, enc_hook=postpone, order=order)
+    if not data.isascii() or b"\x7f" in data:
+        data = _TO_ESCAPE.sub(lambda run: encode_basestring_ascii(run[0])[1:-1], data.decode()).encode()
+    if bare:
+        data = data[1:-1]
+    if not later:
+        out(data)
+        return
+    *before, last = data.split(b"\0")
+    for text, part in zip(before, later, strict=True):
+        out(text)
+        _write_apart(part, out, order)
+    out(last)
+
+
+def _write_apart(part: Apart, out: Callable[[bytes], object], order: Literal["sorted"] | None) -> None:
+    value = part.value
+    if type(value) is float:
+        out(repr(value).encode())
+        return
+    opening, comma, closing = (b"[", b",", b"]") if type(value) is list else (b'"', b"", b'"')
+    for start in range(0, len(value), part.step):
+        out(comma if start else opening)
+        write(value[start : start + part.step], out, order, bare=True)
+    out(closing)
