@@ -45,6 +45,7 @@ class RunningAttempts:
         self.owner = owner
         self.is_worker = takes_up is not None
         self.takes_up = takes_up or (lambda _: True)
+        self.slots = 0  # A worker sets this to its ``concurrency``.
         self.live_errors = first_caller.LiveErrors()
         self.context = contextvars.copy_context()
         """The context of an attempt that another attempt starts, so that the two share no state."""

@@ -39,6 +39,8 @@ _FIRST_LOOK, _LAST_LOOK = 0.01, 0.4
 """The same for a suspended call. A run may have thousands of those, so each polls less and less often."""
 LONGEST_SUSPENSION = 60.0
 """Seconds after which a suspended call parks its run despite other work, as others may need its slot."""
+LINGER = 0.25
+"""Seconds that the body may wait for a new child before it parks, because a wake-up repeats the body."""
 _RING_AGAIN = 5.0
 """Seconds until a run in a cycle looks again, in case its process dies before it breaks the cycle."""
 
@@ -83,7 +85,7 @@ class RunWait:
     async def ends_in_body(self) -> list[RunEnd]:
         """Wait like a sleep or a signal does: park the run as soon as it has no other work."""
         attempt, parking = self.attempt, Parking(self.attempt)
-        await refuse_ancestors(attempt, self.what, self.run_ids)
+        await refuse_ancestors(attempt, self.what, self._left())
         while left := self._left():
             attempt.check_open()
             ended = await self.look(left)
@@ -92,9 +94,23 @@ class RunWait:
             elif blocked(attempt, self.what, parking):
                 await Sleep(attempt, _LOOK)
             else:
-                look_in = await self._check_ring(left)
-                park(attempt, attempt.marks.for_runs([Awaited(left, (), look_in)]), parking)
+                await self._stay_or_park(left, ended, parking)
         return self._ends()
+
+    async def _stay_or_park(self, left: tuple[str, ...], ended: dict[str, RunEnd], parking: Parking) -> None:
+        attempt, look_in = self.attempt, math.inf
+        try:
+            while last := next((one for one in reversed(left) if one not in ended), None):
+                if not (_may_linger(attempt, last) and await _EndsSoon(attempt, last)):
+                    look_in = await self._check_ring(left)
+                    break
+                ended = await self.look(left)
+        except asyncio.CancelledError:
+            if attempt.body.interrupted:  # A timeout parks instead, so that its caller runs no fallback.
+                raise
+        if len(ended) < len(left):
+            park(attempt, attempt.marks.for_runs([Awaited(left, (), look_in)]), parking)
+        _learn(attempt, ended)
 
     # --- suspended -----------------------------------------------------------------------------
 
@@ -197,6 +213,16 @@ class RunWait:
         )
 
 
+def _may_linger(attempt: Attempt, run_id: str) -> bool:
+    """Whether the body may wait for the run in the worker. All such waits begin within ``PARK_AFTER``."""
+    task, row, marks, host, now = attempt.task, attempt.run.row, attempt.marks, attempt.host, time.monotonic()
+    marks.lingers_until = min(marks.lingers_until, now + PARK_AFTER)
+    # Parking stops the clock of ``timeout=``, frees a turn of a limit, and resets the counts of failures.
+    must_park = task.timeout or task.concurrency or task.per_key or row.errors or row.crashes
+    has_room = 2 * host.room(host.slots) >= host.slots > 0  # Parents leave half of the slots to other runs.
+    return has_room and not must_park and run_id in marks.due_children and now < marks.lingers_until
+
+
 def _learn(attempt: Attempt, ends: Mapping[str, RunEnd]) -> None:
     """Remember how the runs ended. Once an outcome is recorded, every later attempt sees the same one."""
     for run_id, end in ends.items():
@@ -230,10 +256,10 @@ def _known(attempt: Attempt, what: str, ends: Mapping[str, RunEnd | None]) -> di
     return ended
 
 
-async def refuse_ancestors(attempt: Attempt, what: str, run_ids: Iterable[str]) -> None:
+async def refuse_ancestors(attempt: Attempt, what: str, run_ids: Sequence[str]) -> None:
     """Refuse to await this run itself or one of its ancestors, because that could deadlock."""
     above = {attempt.run_id}
-    if attempt.run.parent_id is not None:
+    if run_ids and attempt.run.parent_id is not None:
         above |= await FindAncestors(attempt)
     if found := above.intersection(run_ids):
         (run_id, *_) = found
@@ -274,6 +300,16 @@ class ReadEnds(Read[dict[str, RunEnd | None]]):
 
 class _ShieldedReadEnds(ReadEnds):
     shielded = True
+
+
+class _EndsSoon(Read[bool]):
+    run_id: str
+
+    async def read(self, store: Store) -> bool:  # noqa: ARG002 - the engine watches it
+        with contextlib.suppress(TimeoutError):
+            end = await asyncio.wait_for(self.attempt.engine.end_of(self.run_id), LINGER)
+            return end is not None and end.state.ended
+        return False
 
 
 class FindAncestors(Read[set[str]]):
