@@ -21,6 +21,7 @@ import msgspec
 
 from effectlog._base.written_numbers import Written
 from effectlog.codec.classes import (
+    ATOMS,
     REGISTER,
     BadValueError,
     classes_in,
@@ -44,7 +45,6 @@ from effectlog.errors import DecodingError, EncodingError
 
 _PLAIN = (str, int, float, bool, bytes)
 _TOWER: dict[Any, tuple[type, ...]] = {float: (int, float), complex: (int, float, complex)}
-_ATOMS = (*_PLAIN, type(None))
 _KEY = object()
 _MOST_CHECKS = 4096
 _OPEN = (Any, object, inspect.Parameter.empty)
@@ -153,7 +153,7 @@ class _Check:
             return item, lambda value: zip(count(), value, checks)
         if issubclass(cls, (Sequence, AbstractSet)) and checks:
             return item, lambda value: zip(count(), value, repeat(checks[0]))
-        if cls in _ATOMS or cls is self._annotation:
+        if cls in ATOMS or cls is self._annotation:
             self.sure.add(cls)
         return item, lambda _: ()
 

@@ -88,7 +88,7 @@ def for_first_caller[T](value: T, copy: T) -> T:
 
     The caller that made the value may need what was left out, such as an API key.
     """
-    if not stored_classes or type(value) in _ATOMS or snapshot(value):
+    if not stored_classes or type(value) in classes.ATOMS or snapshot(value):
         return copy
     seen: dict[int, object] = {}  # It holds the parts, so that their ids are not reused.
     waiting: list[Any] = [value]
@@ -97,7 +97,7 @@ def for_first_caller[T](value: T, copy: T) -> T:
         cls = type(part)
         if cls in stored_classes:
             return value
-        if cls in _ATOMS or id(part) in seen:
+        if cls in classes.ATOMS or id(part) in seen:
             continue
         seen[id(part)] = part
         if issubclass(cls, dict):
@@ -109,6 +109,3 @@ def for_first_caller[T](value: T, copy: T) -> T:
                 state = classes.state_of(part)
                 waiting += (state.fields, state.others)
     return copy
-
-
-_ATOMS = frozenset({str, int, float, bool, bytes, type(None)})

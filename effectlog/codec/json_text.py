@@ -19,7 +19,7 @@ PIECE = 3 * 2**16
 """The bytes to write at a time. Base64 can be cut only at a multiple of three."""
 
 _GAP = msgspec.Raw(b"\0")  # JSON escapes this byte everywhere else.
-_TO_ESCAPE = re.compile(r'[\x7f-\U0010ffff][^"\\]*')
+_WIDE = re.compile(rb"\\U(.{8})")
 
 
 class Apart:
@@ -52,7 +52,7 @@ def write(
 
     data = msgspec.json.encode(node, enc_hook=postpone, order=order)
     if not data.isascii() or b"\x7f" in data:
-        data = _TO_ESCAPE.sub(lambda run: encode_basestring_ascii(run[0])[1:-1], data.decode()).encode()
+        data = _escaped(data)
     if bare:
         data = data[1:-1]
     if not later:
@@ -63,6 +63,15 @@ def write(
         out(text)
         _write_apart(part, out, order)
     out(last)
+
+
+def _escaped(data: bytes) -> bytes:
+    """Let Python escape what is outside ASCII, and change its escapes to JSON's."""
+    hidden = data.replace(b"\\\\", b"\1")  # The text's own backslashes begin no escape.
+    escaped = hidden.decode().encode("ascii", "backslashreplace")
+    escaped = escaped.replace(b"\\x", b"\\u00").replace(b"\x7f", b"\\u007f")
+    escaped = _WIDE.sub(lambda wide: encode_basestring_ascii(chr(int(wide[1], 16)))[1:-1].encode(), escaped)
+    return escaped.replace(b"\1", b"\\\\")
 
 
 def _write_apart(part: Apart, out: Callable[[bytes], object], order: Literal["sorted"] | None) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 import sys
+import tracemalloc
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from functools import partial
 from typing import Any, TypedDict
 
 import pytest
+from pydantic import BaseModel
 
 from effectlog import EffectLog, EncodingError, Retry, RunFailed, durable_task, effect
 from effectlog.codec import JsonCodec, fingerprint, misfit
@@ -180,3 +182,47 @@ async def test_repeated_parts_are_refused_as_an_argument_and_as_a_signal() -> No
             await log.send(run.id, "key", doubled(), by="ann")
         with pytest.raises(RunFailed, match=r"'value' can't be fingerprinted.*repeated parts"):
             await log.run(passes_on)
+
+
+class Line(BaseModel):
+    sku: str
+    price: float
+    note: str | None
+    tags: list[str]
+
+
+def python_calls(work: Callable[[], Any]) -> int:
+    events: list[str] = []
+    sys.setprofile(lambda _frame, event, _: events.append(event))
+    try:
+        work()
+    finally:
+        sys.setprofile(None)
+    return events.count("call")
+
+
+@pytest.mark.parametrize(("cls", "most"), [(dict, 3), (Line, 9)])
+def test_a_row_of_a_large_value_takes_a_few_calls(cls: Any, most: int) -> None:
+    rows = [cls(sku=f"a{n}", price=n + 0.5, note=None, tags=["a", "b"]) for n in range(1000)]
+    for work in CODEC.encode, fingerprint, partial(misfit, annotation=list[cls]):
+        assert python_calls(partial(work, rows)) < (most + 1) * len(rows)
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda size: "a" * size,
+        lambda size: {"body": "é" * size},
+        lambda size: [Box(bytes(size))],
+        lambda size: [{"text": f"{n:250}"} for n in range(size // 250)],
+    ],
+    ids=["text", "non-ascii", "bytes", "rows"],
+)
+def test_a_large_value_is_hashed_without_a_copy_of_it(make: Callable[[int], Any]) -> None:
+    value = make(size := 10**7)
+    tracemalloc.start()
+    try:
+        fingerprint(value)
+        assert tracemalloc.get_traced_memory()[1] < size / 2
+    finally:
+        tracemalloc.stop()

@@ -12,13 +12,12 @@ from effectlog._core.effects.call_state import CallState
 from effectlog._core.features.approvals.ask import approved_without, ask_about_step
 from effectlog._core.features.approvals.detours import WRITES, about_writes
 from effectlog.codec import fingerprint
+from effectlog.codec.classes import ATOMS
 from effectlog.codec.orm_rows import WatchedRows
 from effectlog.codec.snapshots import Snapshot, snapshot
 from effectlog.errors import EffectRejected, EncodingError
 from effectlog.store import mark_forms as forms
 from effectlog.store.rows import EffectRow
-
-_IMMUTABLE = frozenset({str, int, float, bool, bytes, type(None)})
 
 
 def watch(state: CallState) -> None:
@@ -27,7 +26,7 @@ def watch(state: CallState) -> None:
         with suppress(Exception):  # The request is recorded as started, so it must be made.
             values = ((name, state.call.arguments[name]) for name in state.call.fingerprints)
             state.watched = {
-                name: snapshot(one) or WatchedRows(one) for name, one in values if type(one) not in _IMMUTABLE
+                name: snapshot(one) or WatchedRows(one) for name, one in values if type(one) not in ATOMS
             }
 
 

@@ -76,7 +76,7 @@ class Loose(Model, extra="allow"):
 class Root(pydantic.RootModel[Any]): ...
 
 
-LETTERS = 'ab !"\\/,\0\b\f\n\r\t\x1f~\x7f\x80é\u2028\uffff😀\U0010ffff'
+LETTERS = 'xU !"\\/,\0\b\f\n\r\t\x1f~\x7f\x80é\u2028\uffff😀\U0010ffff'
 ZONES = None, UTC, ZoneInfo("Europe/Paris"), timezone(timedelta(hours=-3)), timezone(timedelta(0), "Z")
 LONG = 2**18
 """Longer than one of the pieces in which a value is hashed."""
