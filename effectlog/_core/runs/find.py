@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import fields
 from datetime import datetime, timedelta
-from functools import cache, partial
+from functools import partial
 from typing import Any, TypedDict
 
 from effectlog._base.error_info import type_name
@@ -20,7 +20,7 @@ from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.task import Task, spec_of
 from effectlog._core.runs.callers_thread import callers_schema
 from effectlog._core.runs.purged import key_of_task
-from effectlog._core.runs.records import run_record, run_summary
+from effectlog._core.runs.records import run_record, summary_fields
 from effectlog._core.runs.send import not_found
 from effectlog._core.runs.service import RunService
 from effectlog._core.worker.worker_status import order_of
@@ -272,9 +272,9 @@ async def listed_runs(service: RunService, query: RunFilter) -> list[RunRecord]:
 
 
 def _listed(run: StoredRun | StoredSummary, whole: Whole) -> ListedRun:
-    summary, listed = run_summary(run), ListedRun.__new__(ListedRun)
-    for field in fields(summary):
-        object.__setattr__(listed, field.name, getattr(summary, field.name))
+    listed = ListedRun.__new__(ListedRun)
+    for name, value in summary_fields(run).items():
+        object.__setattr__(listed, name, value)
     object.__setattr__(listed, "_whole", whole)
     return listed
 
@@ -283,9 +283,21 @@ def _decoders(service: RunService, runs: Iterable[StoredRun], gone: frozenset[st
     """Map each run id to a function that decodes the run's record once and caches it."""
     now = service.engine.store.clock.wall()
     return {
-        run.row.id: cache(partial(run_record, run, service.codec, owner_gone=run.row.id in gone, now=now))
+        run.row.id: _once(partial(run_record, run, service.codec, owner_gone=run.row.id in gone, now=now))
         for run in runs
     }
+
+
+def _once(decode: Whole) -> Whole:
+    """Cache the record. To set up a ``functools.cache`` for each run would take a sixth of a listing."""
+    kept: list[RunRecord] = []
+
+    def whole() -> RunRecord:
+        if not kept:
+            kept.append(decode())
+        return kept[0]
+
+    return whole
 
 
 class _Portions:
