@@ -24,8 +24,8 @@ from benchmarks.throughput.place import Place
 
 _ROOT = Path(__file__).resolve().parents[2]
 _OURS, _DBOS = "benchmarks.census.ours", "benchmarks.census.dbos_peer"
-_LONG = 1.5
-"""Seconds. A case whose first sample takes longer gets no other. The smaller size has warmed it up."""
+_SECONDS_A_SAMPLE = 0.5
+"""A large case gets fewer samples if they take longer. The small size has warmed it up."""
 
 
 class Sampler:
@@ -36,7 +36,7 @@ class Sampler:
         self._process: subprocess.Popen[str] | None = None
         self._stack = contextlib.ExitStack()
 
-    def start(self) -> None:
+    def _start(self) -> None:
         if self._process:
             return
         folder = self._stack.enter_context(tempfile.TemporaryDirectory(dir=self._place.folder))
@@ -54,37 +54,39 @@ class Sampler:
             subprocess.Popen(command, cwd=self._home, env=environment, stdin=pipe, stdout=pipe, text=True)
         )
         self._stack.callback(self._process.kill)
-        self._process.stdout.readline()
 
-    def sample(self, request: str) -> float:
-        """Return infinity after the time limit, and NaN if the process has failed."""
-        with contextlib.suppress(BrokenPipeError):
-            os.write(self._process.stdin.fileno(), f"{request}\n".encode())
-        answered = select.select([self._process.stdout], [], [], self._limit)[0]
-        figure = float(self._process.stdout.readline() or "nan") if answered else math.inf
+    def sample(self, request: str) -> tuple[float, float]:
+        """Return a figure and its wall time: infinity after the limit, and NaN if the process has failed."""
+        self._start()
+        self._ask(request, None)
+        began = time.monotonic()
+        figure = self._ask("go", self._limit)
         if not math.isfinite(figure):
             self.close()
-        return figure
+        return figure, time.monotonic() - began
+
+    def _ask(self, line: str, limit: float | None) -> float:
+        with contextlib.suppress(BrokenPipeError):
+            os.write(self._process.stdin.fileno(), f"{line}\n".encode())
+        answered = select.select([self._process.stdout], [], [], limit)[0]
+        return float(self._process.stdout.readline() or "nan") if answered else math.inf
 
     def close(self) -> None:
         self._stack.close()
         self._process = None
 
 
-def _medians(turns: list[tuple[Sampler, str]], samples: int) -> list[float]:
+def _medians(turns: list[tuple[Sampler, str]], samples: int, seconds: float) -> list[float]:
     """Take each sampler's samples in turns, because a machine's speed changes from minute to minute."""
     found: dict[tuple[Sampler, str], list[float]] = {turn: [] for turn in turns}
-    for _ in range(1 + samples):
-        for turn in [*turns]:
-            sampler, request = turn
-            sampler.start()
-            began = time.monotonic()
-            found[turn].append(figure := sampler.sample(request))
+    left = dict.fromkeys(turns, seconds)
+    for turn in turns * (1 + samples):
+        if left[turn] > 0:
+            figure, took = turn[0].sample(turn[1])
+            found[turn].append(figure)
+            left[turn] -= took
             if not math.isfinite(figure):
-                found[turn] = [figure]
-                turns.remove(turn)
-            elif (len(found[turn]) > 1 and time.monotonic() - began > _LONG) or figure > 1000 * _LONG:
-                turns.remove(turn)
+                found[turn], left[turn] = [figure], 0
     return [statistics.median(figures[1:] or figures) for figures in found.values()]
 
 
@@ -101,7 +103,8 @@ def _measured(
         turns = [(sampler, f"{name} {size} {work}") for sampler, work in systems]
         if row.beside == "bare":
             turns.append((ours[-1], f"{name} {size} bare_{row.work}"))
-        figures = _medians(turns, 0 if row.memory else samples)
+        seconds = math.inf if size == sizes[0] else samples * _SECONDS_A_SAMPLE
+        figures = _medians(turns, 0 if row.memory else samples, seconds)
         by_size.append([figure / size if row.each else figure for figure in figures])
     return [*zip(*by_size, strict=True), ()][: len(ours) + 1]
 
@@ -177,6 +180,8 @@ def main(arguments: list[str] | None = None) -> int:
     add("--limit", type=float, default=15, metavar="SECONDS", help="for one sample (default: 15)")
     add("--quick", action="store_true", help="one sample of each row's small size, to see that it runs")
     options = parser.parse_args(arguments)
+    if options.samples < 1 or not 0 < options.limit < math.inf:
+        parser.error("--samples and --limit must be above 0")
     where = machine()
     with tempfile.TemporaryDirectory(prefix="effectlog-census-") as folder:
         try:

@@ -1,4 +1,4 @@
-"""The process of one system. It answers each line ``ROW SIZE WORK`` on its input with one sample."""
+"""The process of one system. It prepares a case for a line ``ROW SIZE WORK``, and samples it at the next."""
 
 import contextlib
 import gc
@@ -44,7 +44,6 @@ def main(module: str, store: str) -> None:
     answers, sys.stdout = sys.stdout, sys.stderr
     with contextlib.ExitStack() as stack:
         system = import_module(module).System(store, stack)
-        print("ready", file=answers, flush=True)
         last = None
         for line in sys.stdin:
             name, size, work = line.split()
@@ -54,6 +53,8 @@ def main(module: str, store: str) -> None:
             if line != last:
                 last, case = line, _prepared(system, row, int(size), work)
                 gc.collect()
+            print(0, file=answers, flush=True)
+            next(sys.stdin)
             before, figure = _peak(), _milliseconds(case)
             print(_peak() - before if row.memory else figure, file=answers, flush=True)
 
