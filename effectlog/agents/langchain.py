@@ -90,7 +90,7 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
             warn_if_in_tool(name)
             return None
         config, handle = _config(), uuid.uuid4().hex
-        prompt = [message.content for message in state["messages"] if message.type == "human"][-1:]
+        prompt = next(([one.content] for one in reversed(state["messages"]) if one.type == "human"), [])
         given = [config["configurable"].get("thread_id"), len(state["messages"]), prompt]
         AgentRun(attempt, handle, name, json.dumps(given, default=str)).begin(attempt)
         return {"effectlog_agent_run": handle}

@@ -146,7 +146,7 @@ def _langchain(script, functions, rules, outer, options):
 
     def reply(messages):
         answers = [place for place, message in enumerate(messages) if message.type == "ai"]
-        last = messages[answers[-1] + 1 :] if answers else []
+        last = [one for one in messages[answers[-1] :] if one.type == "tool"] if answers else []
         results = [("ok" if one.status == "success" else "failed", one.text) for one in last]
         calls = script.answer(messages[0].content, len(answers), results)
         wanted = [{"id": id_, "name": name, "args": given} for id_, name, given in calls]
