@@ -21,7 +21,6 @@ import msgspec
 
 from effectlog._base.written_numbers import Written
 from effectlog.codec.classes import (
-    ATOMS,
     REGISTER,
     BadValueError,
     classes_in,
@@ -152,8 +151,12 @@ class _Check:
         if cls is tuple and ... not in self._args:
             return item, lambda value: zip(count(), value, checks)
         if issubclass(cls, (Sequence, AbstractSet)) and checks:
-            return item, lambda value: zip(count(), value, repeat(checks[0]))
-        if cls in ATOMS or cls is self._annotation:
+            are_sure = checks[0].sure.issuperset
+            return (
+                item,
+                lambda value: () if are_sure(map(type, value)) else zip(count(), value, repeat(checks[0])),
+            )
+        if cls is self._annotation or (cls is int and self._annotation is float):
             self.sure.add(cls)
         return item, lambda _: ()
 

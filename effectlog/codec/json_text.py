@@ -50,7 +50,10 @@ def write(
         later.append(part)
         return _GAP
 
-    data = msgspec.json.encode(node, enc_hook=postpone, order=order)
+    if type(node) is str and not node.isascii():
+        data = encode_basestring_ascii(node).encode()  # For text alone, that is faster than ``_escaped``.
+    else:
+        data = msgspec.json.encode(node, enc_hook=postpone, order=order)
     if not data.isascii() or b"\x7f" in data:
         data = _escaped(data)
     if bare:

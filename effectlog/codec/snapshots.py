@@ -14,7 +14,7 @@ from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
-from effectlog.codec.classes import EXTRA, PRIVATE, is_pydantic, is_record, registered_form
+from effectlog.codec.classes import EXTRA, PRIVATE, is_pydantic, is_record, layout_of, registered_form
 
 type Snapshot = list[Any]
 
@@ -44,7 +44,7 @@ class _Walker(pickle.Pickler):
 
 
 def _kind_of(cls: type) -> str:
-    if registered_form(cls):
+    if registered_form(cls) or (is_record(cls) and not layout_of(cls).holds_fields):
         return "other"
     if is_record(cls):
         return "model" if is_pydantic(cls) else "record"

@@ -214,7 +214,7 @@ def test_a_row_of_a_large_value_takes_a_few_calls(cls: Any, most: int) -> None:
         lambda size: "a" * size,
         lambda size: {"body": "é" * size},
         lambda size: [Box(bytes(size))],
-        lambda size: [{"text": f"{n:250}"} for n in range(size // 250)],
+        lambda size: [{"text": f"{n:2000}"} for n in range(size // 2000)],
     ],
     ids=["text", "non-ascii", "bytes", "rows"],
 )

@@ -6,6 +6,7 @@ import re
 import sys
 import types
 from dataclasses import dataclass, field, make_dataclass
+from functools import cached_property
 from typing import Annotated, Any, NewType, Union
 
 import codec_samples
@@ -31,6 +32,7 @@ from codec_samples import (
 )
 
 from effectlog.codec import JsonCodec, classes, register
+from effectlog.codec.snapshots import snapshot
 from effectlog.errors import DecodingError
 
 codec = JsonCodec()
@@ -212,3 +214,50 @@ def test_an_object_of_a_reloaded_class_is_still_stored(monkeypatch: pytest.Monke
     Item2.__qualname__, Item2.__module__ = "Item", "codec_samples"
     monkeypatch.setattr(codec_samples, "Item", Item2)
     assert type(back(before)) is Item2
+
+
+@dataclass(frozen=True)
+class Article:
+    title: str
+
+    @cached_property
+    def slug(self) -> str:
+        return self.title.lower()
+
+
+class Link:
+    def __init__(self, article: Article | None) -> None:
+        self.article, self.reads = article, 0
+
+    def stored(self) -> str:
+        self.reads += 1
+        return self.article.slug
+
+
+def test_a_property_that_is_cached_during_the_walk_does_not_become_a_field() -> None:
+    register(Link, encode=Link.stored, decode=lambda _: Link(None))
+    link = Link(article := Article("News"))
+    assert JsonCodec().decode(JsonCodec().encode([article, link, link]))[0] == article
+    assert link.reads == 1
+
+
+class Elsewhere:
+    """A descriptor that keeps its values outside the instance."""
+
+    def __init__(self) -> None:
+        self.values: dict[int, object] = {}
+
+    def __get__(self, instance: object, owner: type) -> object:
+        return None if instance is None else self.values[id(instance)]
+
+    def __set__(self, instance: object, value: object) -> None:
+        self.values[id(instance)] = value
+
+
+def test_a_snapshot_does_not_vouch_for_a_field_that_it_cannot_see() -> None:
+    @dataclass
+    class Cart:
+        lines: object = Elsewhere()
+
+    assert snapshot(Article("News"))
+    assert snapshot(Cart([])) is None
