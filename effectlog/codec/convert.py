@@ -86,6 +86,7 @@ class _Check:
         self._given = annotation  # Kept, so that its id is not reused.
         self._annotation = annotation = _unwrapped(annotation)
         self._origin, self._args = typing.get_origin(annotation), typing.get_args(annotation)
+        self.cls = self._origin or annotation
         self._is_union = self._origin is types.UnionType
         self._has_keys = hasattr(annotation, "__required_keys__")
         self._is_open = (
@@ -96,6 +97,8 @@ class _Check:
         self.sure: set[type] = set()
         """The classes of which every instance fits, and has no part to check."""
         self._parts: dict[type, _Parts] = {}
+        self._arms: dict[type, list[_Check]] = {}
+        """A union's arms for each class, the likeliest first."""
 
     def first_misfit(self, value: Any, seen: dict[tuple[int, int], Any]) -> _Misfit | None:
         cls = type(value)
@@ -105,12 +108,12 @@ class _Check:
         if self._is_union:
             return self._in_union(value, seen)
         if self._origin is typing.Literal:
-            fits = any(cls is type(part) and value == part for part in self._args)
+            fits = (cls, value) in zip(map(type, self._args), self._args, strict=True)
             return None if fits else ("", _kind(value))
         if self._has_keys:
             fits = isinstance(value, dict) and _required(self._annotation) <= value.keys()
         else:
-            fits = _is_instance(value, self._origin or self._annotation)
+            fits = _is_instance(value, self.cls)
         if not fits or _has_other_length(value, self._args):
             return "", _kind(value)
         segment, parts = self._parts.get(cls) or self._parts.setdefault(cls, self._parts_of(cls))
@@ -123,13 +126,15 @@ class _Check:
         # Without ``seen``, arms that share a recursive field would double the work at each level.
         if (place := (id(value), id(self))) not in seen:
             found: list[_Misfit] = []
-            for arm in map(_check_of, self._args):
+            if (cls := type(value)) not in self._arms:
+                self._arms[cls] = sorted(map(_check_of, self._args), key=lambda arm: arm.cls is not cls)
+            for arm in self._arms[cls]:
                 if (one := arm.first_misfit(value, seen)) is None:
                     self.sure |= arm.sure
                     found.clear()
                     break
                 found.append(one)
-            deepest = next((one for one in found if one[0]), found[0] if found else None)
+            deepest = next((one for one in found if one[0]), found[0]) if found else None
             seen[place] = deepest, value, self  # The entry also keeps both ids in use.
         return cast("_Misfit | None", seen[place][0])
 
