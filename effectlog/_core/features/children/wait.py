@@ -108,7 +108,8 @@ class RunWait:
         except asyncio.CancelledError:
             if attempt.body.interrupted:  # A timeout parks instead, so that its caller runs no fallback.
                 raise
-        if len(ended) < len(left):
+        # The parent may have been cancelled with its child. Parking lets the store notice that.
+        if len(ended) < len(left) or any(end.state is RunState.CANCELLED for end in ended.values()):
             park(attempt, attempt.marks.for_runs([Awaited(left, (), look_in)]), parking)
         _learn(attempt, ended)
 
@@ -219,6 +220,7 @@ def _may_linger(attempt: Attempt, run_id: str) -> bool:
     marks.lingers_until = min(marks.lingers_until, now + PARK_AFTER)
     # Parking stops the clock of ``timeout=``, frees a turn of a limit, and resets the counts of failures.
     must_park = task.timeout or task.concurrency or task.per_key or row.errors or row.crashes
+    must_park = must_park or task.retry.ends_after_crash(1)  # A parked run outlives its worker.
     has_room = 2 * host.room(host.slots) >= host.slots > 0  # Parents leave half of the slots to other runs.
     return has_room and not must_park and run_id in marks.due_children and now < marks.lingers_until
 

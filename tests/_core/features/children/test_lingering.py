@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from typing import Any
 
 import pytest
@@ -12,6 +13,7 @@ from effectlog import (
     EffectLog,
     Retry,
     Run,
+    RunCancelled,
     RunFailed,
     current_attempt,
     current_log,
@@ -103,7 +105,9 @@ async def parks_and_resumes(log: EffectLog, parent: Any) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    "option", [{"timeout": 60}, {"concurrency": 1}, {"concurrency_key": "{number}"}], ids=min
+    "option",
+    [{"timeout": 60}, {"concurrency": 1}, {"concurrency_key": "{number}"}, {"retry": Retry(max_attempts=1)}],
+    ids=min,
 )
 async def test_a_parent_with_a_limit_parks_at_once(log: EffectLog, option: dict[str, Any]) -> None:
     async def parent(number: int) -> int:
@@ -161,3 +165,24 @@ async def waits_for_later() -> None:
 async def test_a_parent_parks_at_once_for_a_delayed_child(log: EffectLog) -> None:
     async with log.worker():
         await reached(await log.enqueue(waits_for_later), "waiting")
+
+
+@pytest.mark.slow
+async def test_a_parent_that_is_cancelled_with_its_child_does_not_succeed(
+    log: EffectLog, store: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lingers, may_linger = asyncio.Event(), wait._may_linger
+
+    @durable_task(name="outlives its child")
+    async def parent() -> int:
+        return len(await join([await current_log().enqueue(slow, 1)], return_exceptions=True))
+
+    monkeypatch.setattr(wait, "_may_linger", lambda *of: lingers.set() or may_linger(*of))
+    async with log.worker(tasks=[parent]):
+        run = await log.enqueue(parent)
+        await lingers.wait()
+        # From another process, because this one would tell the attempt at once.
+        command = "-m", "effectlog", "cancel", run.id, "--tree", "--store", store
+        assert await (await asyncio.create_subprocess_exec(sys.executable, *command)).wait() == 0
+        with pytest.raises(RunCancelled):
+            await run.result(30)
