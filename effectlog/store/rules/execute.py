@@ -31,6 +31,7 @@ _RULES: Mapping[type, Callable[[WorkingSet, Any], c.Outcome]] = {
     c.CancelRun: runs.cancel,
     c.RetryRun: runs.retry,
     c.Mark: holds_and_waits.mark,
+    c.MoveUp: runs.move_up,
     c.MarkReleasing: runs.mark_releasing,
     c.NoteTrace: runs.note_trace,
     c.Ask: approvals.ask,
@@ -99,6 +100,8 @@ def needs(commands: Iterable[c.Command]) -> RowsNeeded:  # noqa: C901, PLR0912, 
                 found.unsettled_of.add(command.run_id)
                 found.marks.add(undo.begun_id(command.run_id))
                 found.keys.add((command.child.scope or "", command.child.idempotency_key or ""))
+            case c.MoveUp():
+                found.runs.add(command.run_id)
             case c.Wake():
                 found.runs.add(command.run_id)
                 found.awaited_by.add(command.run_id)
