@@ -102,7 +102,7 @@ def _measured(
     for size in sizes:
         turns = [(sampler, f"{name} {size} {work}") for sampler, work in systems]
         if row.beside == "bare":
-            turns.append((ours[-1], f"{name} {size} bare_{row.work}"))
+            turns.append((ours[-1], f"{name} {size} bare_agent"))
         seconds = math.inf if size == sizes[0] else samples * _SECONDS_A_SAMPLE
         figures = _medians(turns, 0 if row.memory else samples, seconds)
         by_size.append([figure / size if row.each else figure for figure in figures])

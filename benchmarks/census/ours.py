@@ -231,11 +231,14 @@ class System:
             lambda _: "succeeded" in _command("runs", "--store", self.store, "--limit", str(count)), True
         )
 
-    def agent(self, messages: int, *, bare: bool = False) -> Case:
+    def agent(self, messages: int, *, bare: bool = False, stored: bool = False) -> Case:
         from benchmarks.census.agent import ANSWER, chat  # noqa: PLC0415 - it would slow every start
 
-        reply, loop = chat(messages, bare=bare), self.case.enter_context(asyncio.Runner())
+        reply, loop = chat(messages, bare=bare, stored=stored), self.case.enter_context(asyncio.Runner())
         return Case(lambda key: loop.run(reply(key)), ANSWER)
+
+    def agent_argument(self, messages: int) -> Case:
+        return self.agent(messages, stored=True)
 
     def bare_agent(self, messages: int) -> Case:
         return self.agent(messages, bare=True)

@@ -37,6 +37,7 @@ class Case(NamedTuple):
 
 
 _VALUE, _LARGE, _FEW, _MANY = (KB, 100 * KB, MB), (KB, 5 * MB, 50 * MB), (1, 10, 100), (4, 40, 400)
+_CHAT = (4, 400, 4000)
 ROWS = {
     "pydantic_argument": Row("a pydantic argument", _VALUE, "argument", "pydantic"),
     "dataclass_argument": Row("a dataclass argument", _VALUE, "argument", "dataclass"),
@@ -58,7 +59,12 @@ ROWS = {
     "ordered": Row(f"ordered runs on {KEYS} keys, each", _MANY, "ordered", each=True, alone=True),
     "command_help": Row("the command, `--help`", (1,), "command_help"),
     "command_runs": Row("the command, listing so many runs", (10,), "command_runs"),
-    "agent": Row("an agent's turn after so many messages", (4, 400, 4000), "agent", beside="bare"),
+    "agent": Row(
+        "an agent's turn after so many messages, beside the bare agent", _CHAT, "agent", beside="bare"
+    ),
+    "agent_argument": Row(
+        "the same with the messages as an argument", _CHAT, "agent_argument", beside="bare"
+    ),
     "dict_result": Row("a dict result", _LARGE, "result", "dict"),
     "text_argument": Row("a text argument", _LARGE, "argument", "text"),
     "bytes_argument": Row("a bytes argument", _LARGE, "argument", "bytes"),
