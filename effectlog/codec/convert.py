@@ -23,6 +23,7 @@ from effectlog._base.written_numbers import Written
 from effectlog.codec.classes import (
     REGISTER,
     BadValueError,
+    attribute,
     classes_in,
     is_namedtuple,
     is_pydantic,
@@ -146,7 +147,7 @@ class _Check:
         if is_namedtuple(cls) or is_record(cls):
             fields = cls._fields if is_namedtuple(cls) else layout_of(cls).names
             hints = {name: _check_of(_hints(cls)[name]) for name in fields if name in _hints(cls)}
-            return ".{}".format, lambda value: zip(
+            return attribute, lambda value: zip(
                 hints, map(getattr, repeat(value), hints), hints.values(), strict=True
             )
         if issubclass(cls, Mapping) and len(checks) == 2:  # noqa: PLR2004 - key and value types

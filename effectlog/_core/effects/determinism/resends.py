@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
+from functools import cache
 from itertools import filterfalse, takewhile
 
 from effectlog._base.error_info import passed_on
@@ -15,6 +16,7 @@ from effectlog._base.internals.handlers import raised_by_task_group
 from effectlog._base.model import AttemptOutcome, EffectState
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.writes import branch_mark, post_mark, post_note
+from effectlog._core.decorators.registry import specs_named
 from effectlog._core.effects.determinism.earlier_steps import EarlierSteps
 from effectlog._core.effects.determinism.fail_over import CaughtErrors, Failure, LaterStep, Step
 from effectlog._core.effects.determinism.fallbacks import is_time_limit, raisers
@@ -54,6 +56,7 @@ class Resends:
         self._attempt, self._error = attempt, error
         self._caught: CaughtErrors = attempt.errors.caught
         self._earlier: EarlierSteps | None = attempt.journal.earlier_steps
+        self._named = cache(specs_named)
         behind = passed_on([error], context=True)
         self._raised = self._raisers(passed_on([error], context=False))
         self._behind = self._raisers(behind)
@@ -82,8 +85,8 @@ class Resends:
         return effect.state is not EffectState.FAILED and not (step.only_asks and effect.unsettled)
 
     def _is_harmless(self, step: Step) -> bool:
-        effect = self._attempt.journal.get(step.key)
-        return step.is_harmless or (effect is not None and is_harmless(self._attempt.marks.rows, effect))
+        effect, marks = self._attempt.journal.get(step.key), self._attempt.marks.rows
+        return step.is_harmless or (effect is not None and is_harmless(marks, effect, self._named))
 
     def _is_in_doubt(self, key: str) -> bool:
         effect = self._attempt.journal.get(key)
@@ -192,7 +195,7 @@ class Resends:
         attempt, marks = self._attempt, self._attempt.marks.rows
         if self._has_lifted or self._earlier is None:
             return 0
-        effects = [effect for effect in attempt.journal.values() if not is_alert(marks, effect)]
+        effects = [effect for effect in attempt.journal.values() if not is_alert(marks, effect, self._named)]
         if self._caught.new - (attempt.journal.keys() - {effect.key for effect in effects}):
             return 0
         waits = (one.number for one in attempt.run.attempts if one.outcome is AttemptOutcome.WAITED)
