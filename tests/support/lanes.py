@@ -47,7 +47,7 @@ NEEDED_IN = {
     "framework": """
         agents benchmarks clients codec destinations django docs examples released system/queues system/typing
         telemetry testing/destinations ui web _compat _core/attempt/test_own_event_loop.py
-        _core/attempt/test_swallowed_exceptions.py _core/client_errors _core/sending_keys
+        _core/attempt/test_swallowed_exceptions.py _core/client_errors _core/sending_keys _core/providers
         _core/decorators/test_sessions.py _core/decorators/test_wrapping.py
         _core/effects/beside/test_agent_tools.py _core/effects/doubt/test_exceptions.py
         _core/effects/doubt/test_missing_keys.py _core/effects/doubt/test_redirects.py
@@ -70,7 +70,7 @@ ON_POSTGRES = re.compile("postgres|asyncpg|psycopg")
 POSTGRES_CASE = re.compile(r"\bpostgres(ql)?\b")
 SAMPLED_ON_POSTGRES = """
     cli ui web _tools system/test_ordinary_day.py _core/attempt _core/decorators _core/keys
-    _core/client_errors _core/sending_keys
+    _core/client_errors _core/sending_keys _core/providers
     _core/effects/test_*.py _core/effects/beside _core/effects/doubt _core/effects/waits _core/features
     _core/effects/determinism system/patient system/test_advice.py system/test_payouts.py
 """

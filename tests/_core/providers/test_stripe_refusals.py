@@ -40,7 +40,7 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog._core.sending_keys import stripe_sdk
+from effectlog._core.providers import stripe_sdk
 from effectlog.clients.failures import NOT_SENT, NOT_SENT_STRIPE
 from effectlog.clients.httpx import EffectKeyTransport
 from effectlog.clients.stripe import request_options

@@ -10,7 +10,7 @@ import sys
 from typing import Any, Final
 
 from effectlog._core.context import Request
-from effectlog._core.sending_keys.stripe_sdk import is_stripe
+from effectlog._core.providers.stripe_sdk import is_stripe
 
 HOW_TO_MOCK: Final = 'In a test, mock a method of the SDK itself, as patch("stripe.Refund.create") does'
 _BASES: Final = {

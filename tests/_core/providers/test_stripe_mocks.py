@@ -17,7 +17,7 @@ from support.own_log import log
 from support.stripe_server import StripeServer, stripe_server
 
 from effectlog import EffectLog, EffectLogWarning, Retry, RunFailed, RunHeld, durable_task, effect
-from effectlog._core.sending_keys import stripe_sdk
+from effectlog._core.providers import stripe_sdk
 from effectlog.clients.requests import carry_key
 from effectlog.destinations import STRIPE, STRIPE_V2
 from effectlog.testing import crash_matrix

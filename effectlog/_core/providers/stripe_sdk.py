@@ -23,8 +23,8 @@ from wrapt import register_post_import_hook
 from effectlog._base.contract import Destination
 from effectlog._base.internals.of_clients import has_retries
 from effectlog._core.client_errors.failures import never_connected
-from effectlog._core.client_errors.stripe_refusals import Sent
 from effectlog._core.context import Request, current_request, derived_key
+from effectlog._core.providers.stripe_refusals import Sent
 from effectlog._core.sending_keys.one_request import InventedKey, Sending
 from effectlog.errors import EffectHeld
 
