@@ -1,4 +1,4 @@
-"""Stops the resend of an effect that has no key and allows no copy (row 15 of ``error_policy.py``).
+"""Stops the resend of an effect that has no key and allows no copy (row 11 of ``error_policy.py``).
 
 The effect stays in doubt, and its error ends the run. A later attempt gets the recorded error, so that it
 takes the same branch. That lasts until a person resolves the doubt, or the effect declares a policy or the

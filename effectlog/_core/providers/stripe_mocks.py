@@ -10,7 +10,7 @@ import sys
 from typing import Any, Final
 
 from effectlog._core.context import Request
-from effectlog._core.providers.stripe_sdk import is_stripe
+from effectlog._core.providers.stripe_sdk import is_stripe, sent_in
 
 HOW_TO_MOCK: Final = 'In a test, mock a method of the SDK itself, as patch("stripe.Refund.create") does'
 _BASES: Final = {
@@ -24,7 +24,7 @@ _BASES: Final = {
 def is_mocked(request: Request) -> bool:
     """Whether a call under a Stripe contract made no visible request, while a part of the SDK is replaced."""
     in_test = "unittest.mock" in sys.modules or "pytest" in sys.modules
-    if not in_test or not is_stripe(request.destination) or request.writes or request.to_stripe:
+    if not in_test or not is_stripe(request.destination) or request.writes or sent_in(request):
         return False
     # The SDK loads its classes on demand, and a test can't replace one without loading it.
     kinds: list[Any] = [_names_of(module).get(name) for module, name in _BASES.items()]

@@ -15,9 +15,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache, wraps
 from importlib import import_module
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, cast
 from urllib.parse import urlsplit
 
+from msgspec import Struct
 from wrapt import register_post_import_hook
 
 from effectlog._base.contract import Destination
@@ -37,11 +38,36 @@ _patched: Final[dict[object, bool]] = {}
 """Whether the SDK has the methods that derived keys need, by its module."""
 
 
+class Traffic(Struct):
+    """What the SDK sends during one request of an effect, and how its keys are derived."""
+
+    follows_doubt: bool = False
+    """Whether an earlier request of the effect is in doubt."""
+    follows_unkeyed: bool = False
+    """Whether that request may have been sent under a key that the SDK invented."""
+    one_count: bool = False
+    """Whether a build that counted the keys across accounts has begun this effect."""
+    sent: list[Sent] = []
+    unanswered: dict[int, list[str]] = {}
+    """The derived keys of requests that got no definite response, by the hash of the request."""
+
+
+def _traffic_of(request: Request) -> Traffic:
+    return cast("Traffic", request.of_providers.setdefault(Traffic, Traffic()))  # One for all its threads.
+
+
+def sent_in(request: Request) -> list[Sent]:
+    """Return the SDK's own requests during this request of an effect."""
+    return _traffic_of(request).sent
+
+
 def is_stripe(contract: Destination | None) -> bool:
+    """Whether the SDK gets its keys from effectlog under this contract."""
     return contract is not None and contract.name.lower().startswith("stripe")
 
 
 def is_v1(contract: Destination | None) -> bool:
+    """Whether Stripe stores a failure under its key, so that a request can spend that key."""
     return contract is not None and is_stripe(contract) and contract.failure_rule == "replayed"
 
 
@@ -99,7 +125,7 @@ def _note_retries(kind: Any) -> bool:
         again, here = decide(client, response, *args, **kwargs), current_request()
         if again and here is not None and (response is None or response[1] != _TOO_MANY):
             unsent = response is None and any(map(never_connected, args))
-            for sent in here.to_stripe:  # Concurrent requests count as retried too.
+            for sent in sent_in(here):  # Concurrent requests count as retried too.
                 sent.lost_try |= sent.status is None and not unsent
         return again
 
@@ -142,7 +168,7 @@ def _sending(
             _check_replay(here, sent)
 
     with Sending(method, url, headers, key, body) as sending:
-        here.to_stripe.append(sent)
+        sent_in(here).append(sent)
         try:
             yield responded
         except BaseException as error:
@@ -152,14 +178,15 @@ def _sending(
             raise
         finally:
             if identity is not None and sent.status in _UNDECIDED:
-                here.unanswered.setdefault(identity, []).append(headers[_HEADER])
+                _traffic_of(here).unanswered.setdefault(identity, []).append(headers[_HEADER])
 
 
 def _derive(here: Request, method: str, sent: Sent, identity: int) -> str:
     """Return the key for a request. Never change its form: a resend must match the first request."""
-    if here.follows_unkeyed or (here.follows_one_count and sent.account):
+    traffic = _traffic_of(here)
+    if traffic.follows_unkeyed or (traffic.one_count and traffic.follows_doubt and sent.account):
         earlier = (
-            "a random key of Stripe's SDK" if here.follows_unkeyed else "another key under effectlog 0.2"
+            "a random key of Stripe's SDK" if traffic.follows_unkeyed else "another key under effectlog 0.2"
         )
         _hold(
             here,
@@ -167,11 +194,11 @@ def _derive(here: Request, method: str, sent: Sent, identity: int) -> str:
             "would not recognise a repeat. Check at Stripe whether it was applied, then resolve the effect",
         )
     with suppress(KeyError, IndexError):
-        return here.unanswered[identity].pop(0)  # The function retries by itself, so this is no new write.
+        return traffic.unanswered[identity].pop(0)  # The function retries by itself, so this is no new write.
     # Stripe remembers keys for each account, so a resend that skips one account must not shift another's.
-    scope = "" if here.one_count else sent.account
-    for other in here.to_stripe:
-        counted = other.writes and other.path == sent.path and (here.one_count or other.account == scope)
+    scope = "" if traffic.one_count else sent.account
+    for other in traffic.sent:
+        counted = other.writes and other.path == sent.path and (traffic.one_count or other.account == scope)
         # Two API keys may belong to one account, so their requests can't be counted apart.
         if counted and (other.account, other.login) != (sent.account, sent.login) and here.on_shared_count:
             here.on_shared_count()
@@ -187,7 +214,7 @@ def _hold(here: Request, why: str) -> NoReturn:
 
 def _check_replay(here: Request, sent: Sent) -> None:
     """Hold the run if two names stand for one account, which has taken the second write for the first."""
-    if sent.replayed and sent.answer in (one.answer for one in here.to_stripe if one.account != sent.account):
+    if sent.replayed and sent.answer in (one.answer for one in sent_in(here) if one.account != sent.account):
         _hold(
             here,
             f"Stripe took the second write to {sent.path} for a repeat of the first, and didn't apply it: the "

@@ -1,75 +1,86 @@
-"""Danger: an error is taken for proof that it doesn't give, or the table says otherwise than the code."""
+"""Danger: an error is taken for proof that it doesn't give, or a table says otherwise than the code.
+
+The two tables are those of ``effects/error_policy.py`` and ``providers/proof.py``.
+"""
 
 from __future__ import annotations
 
-import itertools
-from collections.abc import Iterator
+import math
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from types import ModuleType, SimpleNamespace
 
 import pytest
-from msgspec.structs import fields, replace
+from msgspec.structs import fields
+from support.released_builds import unpack
 
 from effectlog._base.contract import Verdict
 from effectlog._core.effects.error_policy import Facts, Outcome, decide, means_not_sent
+from effectlog._core.providers.proof import Signs, prove
 
 RESENT = {"alone": False, "after_lost": True}
 REPEATED_400 = {"by_stripe": "refused", "repeated": 400}
 LOST = {"needs_key": True, "cut_off": True, "by_client": True}
 NOT_TAKEN = {"needs_key": True, "not_taken": True, "by_client": True}
-ABOUT_COPIES = (
-    "crashed",
-    "not_taken",
-    "cut_off",
-    "by_client",
-    "seen_write",
-    "has_key",
-    "needs_key",
-    "own_retry",
-)
+VALUES = {one.name: (False, True) for one in (*fields(Facts), *fields(Signs)) if one.type is bool} | {
+    "verdict": tuple(Verdict),
+    "by_stripe": (None, "declined", "refused"),
+    "repeated": (0, 400, 402, 404, 500),
+}
+"""What each fact and each sign may be. The 404 stands for every other status below 500."""
+
+
+def facts_of(**given: object) -> Facts:
+    """Give each table its share of these values, and the second table's proof to the first."""
+    assert given.keys() <= VALUES.keys()
+    signs, facts = (
+        {k: v for k, v in given.items() if k in kind.__struct_fields__} for kind in (Signs, Facts)
+    )
+    return Facts(**facts, proof=prove(Signs(**signs)))
+
+
 ROWS = {
-    "1 exists": (Facts(verdict=Verdict.APPLIED, final=True), Verdict.APPLIED),
-    "1 in flight": (Facts(verdict=Verdict.IN_FLIGHT, final=True), Verdict.IN_FLIGHT),
-    "1 another one": (Facts(verdict=Verdict.KEY_MISUSED, final=True), Verdict.KEY_MISUSED),
-    "2": (Facts(final=True, turned_away=True, deduplicates=True, **RESENT), Outcome.SET_ASIDE),
-    "2 after a write": (Facts(final=True, turned_away=True, after_write=True, **RESENT), Outcome.IN_DOUBT),
-    "2 needs a lost answer": (Facts(final=True, turned_away=True), Outcome.FINAL),
-    "3": (Facts(final=True, **RESENT), Outcome.HELD),
-    "4": (Facts(final=True, deduplicates=True, after_write=True, **RESENT), Outcome.FINAL),
-    "4 replaceable": (Facts(final=True, replaceable=True), Outcome.FINAL),
-    "4 not after a write": (Facts(final=True, replaceable=True, after_write=True), Outcome.IN_DOUBT),
-    "4 not after a doubt": (Facts(final=True, replaceable=True, alone=False), Outcome.IN_DOUBT),
-    "5": (Facts(by_stripe="declined"), Outcome.FINAL),
-    "5 not after a doubt": (Facts(by_stripe="declined", **RESENT), Outcome.NOT_APPLIED),
-    "5 not if declared": (Facts(by_stripe="declined", not_applied=True), Outcome.NOT_APPLIED),
-    "5 repeated": (Facts(by_stripe="declined", repeated=402, **RESENT), Outcome.FINAL),
-    "5 not after other writes": (
-        Facts(by_stripe="declined", repeated=402, other_writes=True, **RESENT),
+    "1 exists": (facts_of(verdict=Verdict.APPLIED, final=True), Verdict.APPLIED),
+    "1 in flight": (facts_of(verdict=Verdict.IN_FLIGHT, final=True), Verdict.IN_FLIGHT),
+    "1 another one": (facts_of(verdict=Verdict.KEY_MISUSED, final=True), Verdict.KEY_MISUSED),
+    "2": (facts_of(final=True, turned_away=True, deduplicates=True, **RESENT), Outcome.SET_ASIDE),
+    "2 after a write": (facts_of(final=True, turned_away=True, after_write=True, **RESENT), Outcome.IN_DOUBT),
+    "2 needs a lost answer": (facts_of(final=True, turned_away=True), Outcome.FINAL),
+    "3": (facts_of(final=True, **RESENT), Outcome.HELD),
+    "4": (facts_of(final=True, deduplicates=True, after_write=True, **RESENT), Outcome.FINAL),
+    "4 replaceable": (facts_of(final=True, replaceable=True), Outcome.FINAL),
+    "4 not after a write": (facts_of(final=True, replaceable=True, after_write=True), Outcome.IN_DOUBT),
+    "4 not after a doubt": (facts_of(final=True, replaceable=True, alone=False), Outcome.IN_DOUBT),
+    "5": (facts_of(not_applied=True), Outcome.NOT_APPLIED),
+    "5 not after a write": (facts_of(not_applied=True, after_write=True), Outcome.IN_DOUBT),
+    "5 before a provider": (facts_of(by_stripe="declined", not_applied=True), Outcome.NOT_APPLIED),
+    "6.1": (facts_of(refused_message=True), Outcome.NOT_APPLIED),
+    "6.2": (facts_of(by_stripe="declined"), Outcome.FINAL),
+    "6.2 not after a doubt": (facts_of(by_stripe="declined", **RESENT), Outcome.NOT_APPLIED),
+    "6.2 repeated": (facts_of(by_stripe="declined", repeated=402, **RESENT), Outcome.FINAL),
+    "6.2 not after other writes": (
+        facts_of(by_stripe="declined", repeated=402, other_writes=True, **RESENT),
         Outcome.NOT_APPLIED,
     ),
-    "6": (Facts(**REPEATED_400), Outcome.KEY_SPENT),
-    "6 not after a doubt": (Facts(**REPEATED_400, alone=False), Outcome.NOT_APPLIED),
-    "6 not for a ledger": (Facts(**REPEATED_400, id_is_read=True), Outcome.NOT_APPLIED),
-    "6 not after a fallback": (Facts(**REPEATED_400, later_step=True), Outcome.NOT_APPLIED),
-    "7 declared": (Facts(not_applied=True), Outcome.NOT_APPLIED),
-    "7 by Stripe": (Facts(by_stripe="refused"), Outcome.NOT_APPLIED),
-    "7 not after a write": (Facts(not_applied=True, after_write=True), Outcome.IN_DOUBT),
-    "8": (Facts(repeated=500), Outcome.STUCK),
-    "9": (Facts(only_asks=True, by_model=True, **RESENT), Outcome.CLEARED),
-    "9 not before an undo": (Facts(only_asks=True, by_model=True, would_undo=True), Outcome.IN_DOUBT),
-    "10": (Facts(only_asks=True, cancelled=True, would_undo=True, **RESENT), Outcome.CLEARED),
-    "10 only for a model": (Facts(cancelled=True), Outcome.IN_DOUBT),
-    "11 allows copies": (Facts(**LOST | {"needs_key": False}), Outcome.IN_DOUBT),
-    "11 has a key": (Facts(**LOST, has_key=True), Outcome.IN_DOUBT),
-    "11 a crash": (Facts(**LOST, crashed=True), Outcome.IN_DOUBT),
-    "12": (Facts(**NOT_TAKEN), Outcome.IN_DOUBT),
-    "12 not after a write": (Facts(**NOT_TAKEN, seen_write=True), Outcome.NOT_RESENT),
-    "13": (Facts(needs_key=True, deduplicates=True, by_client=True), Outcome.IN_DOUBT),
-    "13 not if cut off": (Facts(**LOST, deduplicates=True), Outcome.NOT_RESENT),
-    "14": (Facts(needs_key=True, own_retry=True), Outcome.IN_DOUBT),
-    "14 not a client's": (Facts(needs_key=True, own_retry=True, by_client=True), Outcome.NOT_RESENT),
-    "14 not after a write": (Facts(needs_key=True, own_retry=True, seen_write=True), Outcome.NOT_RESENT),
-    "15": (Facts(needs_key=True), Outcome.NOT_RESENT),
-    "15 after row 2": (
-        Facts(needs_key=True, final=True, turned_away=True, after_write=True, **RESENT),
+    "6.3": (facts_of(by_stripe="refused"), Outcome.NOT_APPLIED),
+    "6.4": (facts_of(repeated=500), Outcome.STUCK),
+    "6.5": (facts_of(only_asks=True, by_model=True, **RESENT), Outcome.CLEARED),
+    "6.5 not before an undo": (facts_of(only_asks=True, by_model=True, would_undo=True), Outcome.IN_DOUBT),
+    "6.6": (facts_of(only_asks=True, cancelled=True, would_undo=True, **RESENT), Outcome.CLEARED),
+    "6.6 only for a model": (facts_of(cancelled=True), Outcome.IN_DOUBT),
+    "7 allows copies": (facts_of(**LOST | {"needs_key": False}), Outcome.IN_DOUBT),
+    "7 has a key": (facts_of(**LOST, has_key=True), Outcome.IN_DOUBT),
+    "7 a crash": (facts_of(**LOST, crashed=True), Outcome.IN_DOUBT),
+    "8": (facts_of(**NOT_TAKEN), Outcome.IN_DOUBT),
+    "8 not after a write": (facts_of(**NOT_TAKEN, seen_write=True), Outcome.NOT_RESENT),
+    "9": (facts_of(needs_key=True, deduplicates=True, by_client=True), Outcome.IN_DOUBT),
+    "9 not if cut off": (facts_of(**LOST, deduplicates=True), Outcome.NOT_RESENT),
+    "10": (facts_of(needs_key=True, own_retry=True), Outcome.IN_DOUBT),
+    "10 not a client's": (facts_of(needs_key=True, own_retry=True, by_client=True), Outcome.NOT_RESENT),
+    "10 not after a write": (facts_of(needs_key=True, own_retry=True, seen_write=True), Outcome.NOT_RESENT),
+    "11": (facts_of(needs_key=True), Outcome.NOT_RESENT),
+    "11 after row 2": (
+        facts_of(needs_key=True, final=True, turned_away=True, after_write=True, **RESENT),
         Outcome.NOT_RESENT,
     ),
 }
@@ -80,37 +91,101 @@ def test_each_row_of_the_table_gives_its_outcome(facts: Facts, outcome: Outcome 
     assert decide(facts) is outcome
 
 
-def possible_facts() -> Iterator[Facts]:
-    """Yield every combination of facts, without a contract's verdict, a model or a missing key."""
-    values = {one.name: (False, True) for one in fields(Facts) if one.type is bool}
-    values |= {"only_asks": (False,), "by_model": (True,), "cancelled": (True,), "would_undo": (False,)}
-    values |= dict.fromkeys(ABOUT_COPIES, (False,))
-    values |= {"by_stripe": (None, "declined", "refused"), "repeated": (0, 400, 402, 500)}
-    for combination in itertools.product(*values.values()):
-        facts = Facts(**dict(zip(values, combination, strict=True)))
-        both = (facts.alone and facts.after_lost) or (facts.by_stripe and facts.after_write)
-        if not both:
-            yield facts
+@pytest.mark.parametrize("depends", [{"alone": False}, {"id_is_read": True}, {"later_step": True}], ids=str)
+def test_a_repeated_400_spends_the_key_unless_something_depends_on_it(depends: dict[str, bool]) -> None:
+    assert facts_of(**REPEATED_400).proof.spends_key
+    assert not facts_of(**REPEATED_400, **depends).proof.spends_key
+
+
+class Case:
+    """Stands in for ``Facts`` and ``Signs``. It chooses a value only once a table or a test reads it."""
+
+    answers_all = Facts.answers_all
+
+    def __init__(self, chosen: Mapping[str, object], others: list[dict[str, object]]) -> None:
+        self.chosen, self._others = dict(chosen), others
+        vars(self).update(chosen)
+
+    def __getattr__(self, name: str) -> object:
+        if name == "proof":
+            value = prove(self)
+        else:
+            value, *rest = VALUES[name]
+            self._others += [self.chosen | {name: one} for one in rest]
+            self.chosen[name] = value
+        setattr(self, name, value)
+        return value
+
+
+def exhaust(check: Callable[[Case], None]) -> None:
+    """Check all combinations of ``VALUES``. One call covers those that differ only in what it never reads."""
+    waiting, covered = [{}], 0
+    while waiting:
+        case = Case(waiting.pop(), waiting)
+        # ``stripe_refusals.refusal_of`` gives no verdict once a write may have been applied.
+        if not (case.by_stripe and case.after_write):
+            check(case)
+        covered += math.prod(len(values) for name, values in VALUES.items() if name not in case.chosen)
+    assert covered == math.prod(map(len, VALUES.values()))
 
 
 def test_no_combination_of_facts_takes_a_guess_for_proof() -> None:
-    for facts in possible_facts():
-        outcome = decide(facts)
-        if not (facts.final or facts.not_applied or facts.by_stripe):
-            assert outcome in (Outcome.IN_DOUBT, Outcome.STUCK), facts
-        if facts.after_write:
-            assert outcome not in (Outcome.NOT_APPLIED, Outcome.SET_ASIDE, Outcome.KEY_SPENT), facts
-            assert not means_not_sent(facts, outcome), facts
-        if facts.after_write and not facts.alone:
-            assert not facts.answers_all, facts
-        if facts.replaceable and outcome is Outcome.FINAL:
-            assert facts.alone or facts.repeated == 402, facts  # Another card may follow.
-            assert not facts.after_write, facts
-        if not facts.repeated:
-            assert outcome not in (Outcome.KEY_SPENT, Outcome.STUCK), facts
+    def check(case: Case) -> None:
+        outcome = decide(case)
+        if outcome in (Outcome.FINAL, Outcome.HELD, Outcome.SET_ASIDE, Outcome.NOT_APPLIED):
+            assert case.final or case.not_applied or case.by_stripe or case.refused_message, case.chosen
+        if outcome is Outcome.CLEARED:
+            assert case.only_asks, case.chosen
+        elif case.after_write:
+            assert not means_not_sent(case, outcome), case.chosen
+        if case.after_write and not case.alone:
+            assert not case.answers_all, case.chosen
+        if outcome is Outcome.FINAL and case.replaceable:
+            assert case.alone or case.repeated == 402, case.chosen  # Another card may follow.
+            assert not case.after_write, case.chosen
+        if outcome is Outcome.STUCK or case.proof.spends_key:
+            assert case.repeated, case.chosen
+
+    exhaust(check)
 
 
 def test_a_missing_key_only_ever_stops_the_resend_of_a_doubt() -> None:
-    for facts in possible_facts():
-        outcome, keyless = decide(facts), decide(replace(facts, **LOST))
-        assert keyless is (Outcome.NOT_RESENT if outcome is Outcome.IN_DOUBT else outcome), facts
+    class With(SimpleNamespace):
+        def __getattr__(self, name: str) -> object:
+            return getattr(self.case, name)
+
+    def check(case: Case) -> None:
+        keyed = decide(With(case=case, has_key=True))
+        keyless = decide(With(case=case, **LOST, crashed=False, has_key=False, not_taken=False))
+        assert keyless is (Outcome.NOT_RESENT if keyed is Outcome.IN_DOUBT else keyed), case.chosen
+
+    exhaust(check)
+
+
+@pytest.mark.history
+def test_the_two_tables_decide_as_the_single_table_of_24f3d176(tmp_path: Path) -> None:
+    """Delete this test with the first change to a row that is meant to change an outcome."""
+    path = "effectlog/_core/effects/error_policy.py"
+    unpack("24f3d176", tmp_path, path)
+    text = (tmp_path / path).read_text(encoding="utf-8")
+    single = ModuleType(__name__)
+    exec(text.replace("client_errors.stripe_refusals", "providers.stripe_refusals"), vars(single))
+
+    class AsThen:
+        answers_all = single.Facts.answers_all
+
+        def __init__(self, case: Case) -> None:
+            self.case = case
+
+        def __getattr__(self, name: str) -> object:
+            return getattr(self.case, name) or (name == "not_applied" and self.case.refused_message)
+
+    def check(case: Case) -> None:
+        then = AsThen(case)
+        before, now = single.decide(then), decide(case)
+        spent = now is Outcome.NOT_APPLIED and case.proof.spends_key
+        assert before.name == ("KEY_SPENT" if spent else now.name), case.chosen
+        assert bool(single.means_not_sent(then, before)) == means_not_sent(case, now), case.chosen
+        assert then.answers_all == case.answers_all, case.chosen
+
+    exhaust(check)
