@@ -23,7 +23,7 @@ import pytest
 from support import lanes, own_tasks, platforms, shared_folders
 from support.postgres_server import postgres_database, postgres_schema, postgres_tables, postgres_url
 
-from effectlog._core.checks import no_key
+from effectlog._core.effects import key_warnings
 
 # One server for the whole run of a process.
 __all__ = ["postgres_database", "postgres_schema", "postgres_tables", "postgres_url"]
@@ -97,7 +97,7 @@ def _captured_lines_hold_no_frames(caplog: pytest.LogCaptureFixture) -> Iterator
 @pytest.fixture(autouse=True)
 def _no_key_is_judged_afresh() -> None:
     """Otherwise that warning would depend on the order of the tests that share an effect."""
-    no_key._ever_keyed.clear()
+    key_warnings._ever_keyed.clear()
 
 
 @pytest.fixture(autouse=True)

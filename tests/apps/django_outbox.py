@@ -765,12 +765,12 @@ class TestInEachStore:
 
     def test_a_missing_worker_is_reported_at_the_callers_line(self, log, monkeypatch):
         def reports():
-            monkeypatch.setattr("effectlog._core.checks.no_worker._next_look", 0.0)
+            monkeypatch.setattr("effectlog.django.outbox._next_look", 0.0)
             with warnings.catch_warnings(record=True, action="always") as caught:
                 mail(), mail()
             return [one.filename for one in caught if "'manage.py effectlog_worker'" in str(one.message)]
 
-        monkeypatch.setattr("effectlog._core.checks.no_worker._LOOK_TIMEOUT", 60)
+        monkeypatch.setattr("effectlog.django.outbox._LOOK_TIMEOUT", 60)
         engine = get_log().run_service.engine
         assert reports() == [__file__]
         with log.worker():

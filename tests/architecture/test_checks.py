@@ -1,4 +1,4 @@
-"""Danger: a check in ``_core/checks/`` begins to decide how a run goes."""
+"""Danger: a check in a ``*_warnings.py`` of the core begins to decide how a run goes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import ast
 import pytest
 from support import ROOT
 
-CHECKS = sorted((ROOT / "effectlog" / "_core" / "checks").glob("*.py"))
+CHECKS = sorted((ROOT / "effectlog" / "_core").rglob("*_warnings.py"))
 ACTIONS = {
     "commit",
     "Commit",

@@ -16,10 +16,10 @@ from support.providers import providers
 from support.terminal import Terminal
 
 from effectlog import EffectLog, EffectLogWarning, RunHeld, RunPurged
-from effectlog._core.checks import no_worker
 from effectlog._core.decorators.declare_task import _checked_spec
 from effectlog._core.decorators.registry import Definition
 from effectlog._core.decorators.task import Task
+from effectlog._core.runs import worker_warnings
 from effectlog._tools.doctor.new_code import compare
 from effectlog.store.protocol import RunFilter
 
@@ -79,7 +79,7 @@ async def test_after_a_decision_everything_advises_the_next_call(log, desk, term
     found = await service.engine.read(compare(service.engine.store, (), service.codec))
     assert (found.compared, found.problems) == (1, [])
 
-    monkeypatch.setattr(no_worker, "AFTER", 0)
+    monkeypatch.setattr(worker_warnings, "AFTER", 0)
     with pytest.warns(EffectLogWarning, match="because only a call resumes it") as caught:  # noqa: PT031
         waiting = asyncio.create_task((await log.get_run(run_id)).result())
         await eventually(lambda: len(caught))

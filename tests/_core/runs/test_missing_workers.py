@@ -13,8 +13,7 @@ from support.bare_store import store
 from support.polling import eventually, reported
 
 from effectlog import EffectLog, EffectLogWarning, Run, durable_task
-from effectlog._core.checks import no_worker
-from effectlog._core.runs import situations
+from effectlog._core.runs import situations, worker_warnings
 from effectlog.store import commands as c
 from effectlog.store.rows import StoredSummary
 
@@ -34,7 +33,7 @@ async def other() -> None: ...
 
 @pytest.fixture(autouse=True)
 def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(no_worker, "AFTER", AFTER)
+    monkeypatch.setattr(worker_warnings, "AFTER", AFTER)
 
 
 async def told(run: Run[int]) -> warnings.WarningMessage:
@@ -123,7 +122,7 @@ def test_code_without_a_loop_is_told_at_its_own_line(tmp_path: Path) -> None:
 async def test_thousands_that_wait_do_not_all_read_the_store_at_a_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(no_worker, "_BETWEEN", 60.0)
+    monkeypatch.setattr(worker_warnings, "_BETWEEN", 60.0)
     async with EffectLog(tmp_path / "runs.db") as log:
         looked: list[str] = []
         summary = log.run_service.summary

@@ -6,12 +6,12 @@ import asyncio
 import contextlib
 import time
 
-from effectlog._base.model import OUTBOX, RunState
+from effectlog._base.model import RunState
 from effectlog._base.printable import sentences
 from effectlog._base.user_warnings import warn
 from effectlog._core.runs.service import RunService
 from effectlog._core.runs.situations import served_tasks, step_of
-from effectlog.errors import EffectLogError, StoreError
+from effectlog.errors import EffectLogError
 from effectlog.store.from_url import store_flag
 from effectlog.store.rules.undo import PREFIX
 
@@ -19,9 +19,6 @@ AFTER = 5.0
 """Seconds to wait for a due run before checking whether a live worker has registered its task."""
 _BETWEEN = 0.02
 """Seconds between checks for live workers, so that thousands of callers don't query the store at once."""
-_LOOK_EVERY, _LOOK_TIMEOUT = 60.0, 2.0
-"""Seconds between two searches for the outbox's worker, and how long a mail's caller waits for one."""
-_next_look = 0.0
 
 
 class WorkerCheck:
@@ -67,14 +64,3 @@ async def _check_for_worker(log: RunService, run_id: str, line: tuple[str, int])
         step = (await step_of(log, run_id)).line(store_flag(log.engine.store.name))
         problem = f"result() waits for run {run_id}, and no live worker knows its task {row.task}{others}"
         warn("no-worker", sentences(problem, step), line, run_id=run_id, task=row.task)
-
-
-def check_outbox(log: RunService, key: str | None, command: str) -> None:
-    """Warn if no worker sends stored mail. Django's default logging would show no log line of ours."""
-    global _next_look  # noqa: PLW0603 - one search a minute for the whole process
-    if time.monotonic() < _next_look:
-        return
-    _next_look = time.monotonic() + _LOOK_EVERY
-    with contextlib.suppress(StoreError, TimeoutError):
-        if OUTBOX not in log.engine.call(served_tasks(log)).result(_LOOK_TIMEOUT):
-            warn("no-worker", f"mail with key {key!r} waits for a worker; start '{command}'")

@@ -7,8 +7,8 @@ import time
 from effectlog._base.printable import counted
 from effectlog._base.user_warnings import is_first_in_process, warn
 from effectlog._core.attempt.body import running_loop
-from effectlog._core.checks import no_key
-from effectlog._core.checks.declarations import past_horizon
+from effectlog._core.decorators.effect_warnings import past_horizon
+from effectlog._core.effects import key_warnings
 from effectlog._core.effects.call_state import CallState
 
 _BLOCKS_AFTER = 0.1
@@ -35,7 +35,7 @@ def before_request(state: CallState, *, resent: bool) -> None:
     if is_new and not task.is_patient and (problem := past_horizon(spec, task.retry, f"task {task.name}")):
         warn("retry-past-horizon", problem, task=task.name, effect=spec.name)
     if resent:
-        no_key.check_resend(state)
+        key_warnings.check_resend(state)
 
 
 def after_sync_call(state: CallState, began: float, credit: float) -> None:
