@@ -25,8 +25,8 @@ from effectlog._base.model import (
     RunState,
 )
 from effectlog._base.printable import effect_command, moment, one_line, printable, shell_word
-from effectlog._core.features.children.tree import below
 from effectlog._core.next_step import NextStep, next_step
+from effectlog._core.runs.children import below
 from effectlog._core.runs.doubts import doubt_record
 from effectlog._core.runs.records import jsonable, run_summary
 from effectlog._core.runs.service import RunService

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from effectlog._base.model import RunRecord, RunSummary
-from effectlog._core.features.once.marks import joined_runs
-from effectlog._core.features.undo.request import undo_of
+from effectlog._core.attempt.once_marks import joined_runs
 from effectlog._core.runs.service import RunService
+from effectlog._core.runs.undo import undo_of
 from effectlog.store.rows import StoredRun, StoredSummary
 from effectlog.store.rules.undo import begun_mark, is_child
 

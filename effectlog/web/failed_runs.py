@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from effectlog._base.error_info import wraps
 from effectlog._base.model import EffectState, RunState
+from effectlog._core.attempt.once_marks import joined_runs
 from effectlog._core.decorators.spec import TaskSpec
-from effectlog._core.features.once.marks import joined_runs
 from effectlog._core.runs.run import Run, as_own_error, is_caused_by, results_of
 from effectlog._core.runs.service import RunService
 from effectlog.errors import EffectConflict, RunFailed

@@ -21,7 +21,7 @@ CORE = """
     system/crash system/property testing/conformance
     store/test_*.py store/sql store/sqlite store/rules/test_*.py store/rules/exploration/test_invariants.py
     _base/test_retry.py _tools/reconcile/test_outages.py _tools/reconcile/test_stale_plans.py
-    _core/effects/test_*.py _core/effects/beside _core/effects/doubt _core/features/once _core/features/undo
+    _core/effects/test_*.py _core/effects/beside _core/effects/doubt _core/runs/once _core/execution/undo
     _core/effects/determinism _core/effects/waits/test_facts.py _core/effects/waits/test_signals.py
     _core/attempt/test_cancellation_and_timeouts.py _core/runs/test_cancel.py
     _core/execution/test_attempt_outcomes.py _core/execution/test_crash_budget.py
@@ -34,7 +34,7 @@ README = """
     system/crash system/property testing/conformance/test_stores.py
     _core/effects/test_durable_results.py _core/effects/test_ordering.py _core/effects/test_replay.py
     _core/effects/test_senders.py _core/effects/doubt
-    _core/features/once/test_one_run_for_all.py _core/features/undo/test_undo.py
+    _core/runs/once/test_one_run_for_all.py _core/execution/undo/test_undo.py
     _core/execution/test_lease_renewal.py _core/execution/test_retries.py _core/execution/test_takeover.py
 """
 """The part of the core that a bare ``pytest`` runs. It must end within a minute on two slow cores."""
@@ -53,8 +53,8 @@ NEEDED_IN = {
         _core/effects/doubt/test_missing_keys.py _core/effects/doubt/test_redirects.py
         _core/effects/doubt/test_server_errors.py _core/effects/doubt/test_webhooks.py
         _core/effects/test_bypassed_policies.py _core/effects/test_error_messages.py
-        _core/effects/transactional _core/engine/test_gevent.py _core/features/approvals/test_approval_text.py
-        _core/features/approvals/test_changed_calls.py _core/features/approvals/test_open_questions.py
+        _core/effects/transactional _core/engine/test_gevent.py _core/effects/approvals/test_approval_text.py
+        _core/effects/approvals/test_changed_calls.py _core/effects/approvals/test_open_questions.py
         _core/keys _core/runs/test_on_dead.py _core/runs/test_search.py _core/runs/within _core/telemetry
         _core/test_child_processes.py _core/effects/test_codec_outage.py system/test_ordinary_day.py
         _core/effects/test_written_arguments.py _core/runs/test_live_errors.py
@@ -71,7 +71,9 @@ POSTGRES_CASE = re.compile(r"\bpostgres(ql)?\b")
 SAMPLED_ON_POSTGRES = """
     cli ui web _tools system/test_ordinary_day.py _core/attempt _core/decorators _core/keys
     _core/client_errors _core/sending_keys _core/providers
-    _core/effects/test_*.py _core/effects/beside _core/effects/doubt _core/effects/waits _core/features
+    _core/effects/test_*.py _core/effects/beside _core/effects/doubt _core/effects/waits
+    _core/effects/approvals _core/effects/children _core/effects/limits _core/execution/undo _core/runs/once
+    _core/worker/schedules
     _core/effects/determinism system/patient system/test_advice.py system/test_payouts.py
 """
 """These test code that is the same for both stores. The gate runs a fifth of their cases on PostgreSQL."""

@@ -12,7 +12,7 @@ import matrix_tasks
 from matrix_tasks import LAG, TASKS, Cell
 
 from effectlog import EffectLog, Run, RunFailed, RunHeld
-from effectlog._core.features.approvals.answers import open_questions
+from effectlog._core.runs.approvals import open_questions
 from effectlog.testing.destinations import CountingDestination
 from support.crash_harness import stop_between_writes
 from support.forked import prepared

@@ -8,9 +8,9 @@ from __future__ import annotations
 from contextlib import suppress
 
 from effectlog._base.model import MarkKind
+from effectlog._core.effects.approvals import approved_without, ask_about_step
 from effectlog._core.effects.call_state import CallState
-from effectlog._core.features.approvals.ask import approved_without, ask_about_step
-from effectlog._core.features.approvals.detours import WRITES, about_writes
+from effectlog._core.effects.determinism.detours import WRITES, about_writes
 from effectlog.codec import fingerprint
 from effectlog.codec.classes import ATOMS
 from effectlog.codec.orm_rows import WatchedRows

@@ -21,10 +21,10 @@ from effectlog._base.printable import sentences
 from effectlog._base.retry import Retry
 from effectlog._base.user_warnings import ALOUD
 from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.once_marks import joined_keys
 from effectlog._core.attempt.stop import InDoubt, Over
 from effectlog._core.effects.error_advice import without_advice
 from effectlog._core.execution.on_held import as_left_by
-from effectlog._core.features.once.marks import joined_keys
 from effectlog._core.next_step import Situation, look_first, next_step, why_it_is_held, why_not_to_resume
 from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag

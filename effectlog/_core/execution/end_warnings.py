@@ -9,10 +9,10 @@ from typing import Any
 from effectlog._base.model import EffectState, MarkKind
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.once_marks import joined_keys
 from effectlog._core.attempt.stop import Parked
+from effectlog._core.effects.determinism.detours import may_ask_to_resend
 from effectlog._core.effects.determinism.resends import Resends
-from effectlog._core.features.approvals.detours import may_ask_to_resend
-from effectlog._core.features.once.marks import joined_keys
 from effectlog.store.from_url import store_flag
 from effectlog.store.rules.holds_and_waits import doubts_that_hold
 

@@ -21,7 +21,7 @@ from effectlog._core.engine.runtime import Runtime
 from effectlog._core.execution import first_caller
 from effectlog._core.execution.execute_attempt import STOP_GRACE, AttemptExecutor
 from effectlog._core.execution.lease_renewal import Owner
-from effectlog._core.features.undo.task import is_undo_task, limit_names
+from effectlog._core.execution.undo import is_undo_task, limit_names
 from effectlog.errors import (
     EffectLogError,
 )

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from effectlog._base.model import RunState
 from effectlog._base.validation import CENTURY, MOST, is_storable
 from effectlog._compat.class_names import shown_in
-from effectlog._core.features.once.marks import fact_key
+from effectlog._core.attempt.once_marks import fact_key
 from effectlog._core.runs.find import check_correlation
 from effectlog._core.runs.purged import kept_keys
 from effectlog._core.runs.request_deadline import REQUEST_MARK

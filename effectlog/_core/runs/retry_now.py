@@ -8,11 +8,11 @@ from msgspec.structs import replace
 
 from effectlog._base.error_info import failed_runs
 from effectlog._base.model import Policy, RunState
-from effectlog._core.features.limits.upkeep import list_limits
 from effectlog._core.next_step import look_first
 from effectlog._core.runs.doubts import contract_of
 from effectlog._core.runs.retry_order import Retried
 from effectlog._core.runs.service import RunService, from_oldest
+from effectlog._core.worker.limits import list_limits
 from effectlog.errors import ActionRefused
 from effectlog.store import commands as c
 from effectlog.store import mark_forms as forms

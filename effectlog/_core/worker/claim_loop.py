@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from effectlog._core.decorators.spec import TaskSpec
+from effectlog._core.effects.children import wake_parents
 from effectlog._core.engine.run_ends import woken
 from effectlog._core.engine.runtime import Runtime
 from effectlog._core.engine.store_outage import is_unavailable, log_level
@@ -29,7 +30,6 @@ from effectlog._core.execution.takeover import (
     find_abandoned,
     forget_owners,
 )
-from effectlog._core.features.children.wait import wake_parents
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.protocol import Concurrent, Due

@@ -7,7 +7,7 @@ import re
 from itertools import batched
 
 from effectlog._base.model import MarkKind, QuestionRecord, RunState
-from effectlog._core.features.approvals.answers import answer_command, commit_answer, question_records
+from effectlog._core.runs.approvals import answer_command, commit_answer, question_records
 from effectlog._core.runs.service import RunService
 from effectlog.errors import ActionRefused
 from effectlog.store.protocol import RunFilter

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 
 from effectlog._base.model import RunState
 from effectlog._base.stored_phrases import WITHOUT_OUTCOME
-from effectlog._core.features.undo.request import quoted_list, refuse_undo, state_in_words, undo_of
 from effectlog._core.runs.service import RunService
+from effectlog._core.runs.undo import quoted_list, refuse_undo, state_in_words, undo_of
 from effectlog.errors import DecodingError
 from effectlog.store.rows import EffectRow, RunRow, StoredRun, StoredSummary
 from effectlog.store.rules.late_outcomes import is_late_outcome

@@ -9,8 +9,8 @@ from datetime import datetime
 
 from effectlog._base.model import LimitRecord, RunState
 from effectlog._base.printable import counted
-from effectlog._core.features.limits.upkeep import list_limits
 from effectlog._core.runs.service import RunService
+from effectlog._core.worker.limits import list_limits
 from effectlog._core.worker.maintenance import SILENT_AFTER
 from effectlog._core.worker.worker_status import Order, order_of, queues_of, worker_of
 from effectlog.clock import utc

@@ -33,8 +33,7 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog._core.features.once import call as once
-from effectlog._core.runs import run_here
+from effectlog._core.runs import once, run_here
 from effectlog._core.worker import maintenance
 from effectlog.testing import crash_matrix
 

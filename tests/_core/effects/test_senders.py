@@ -136,8 +136,8 @@ async def test_a_pause_within_the_first_attempt_keeps_the_commits_apart(log, com
         asyncio.Event(),
         SuspendedCalls.count_pause,
     )
-    monkeypatch.setattr("effectlog._core.features.limits.slots.PARK_AFTER", float("inf"))
-    monkeypatch.setattr("effectlog._core.features.limits.slots._CHECK_STOP", 0.01)
+    monkeypatch.setattr("effectlog._core.effects.limits.slots.PARK_AFTER", float("inf"))
+    monkeypatch.setattr("effectlog._core.effects.limits.slots._CHECK_STOP", 0.01)
     monkeypatch.setattr(SuspendedCalls, "count_pause", lambda *given: (count(*given), waited.set()))
     task = sender(lambda: current_attempt().number, is_async=True, destination=bank)
     await log.pause_destination(bank, by="ada")

@@ -273,7 +273,7 @@ async def test_the_end_of_a_run_costs_one_poll(log: EffectLog, monkeypatch: pyte
     # A worker's reports and its schedules start rounds of their own.
     monkeypatch.setattr("effectlog._core.worker.maintenance.Upkeep._every", AsyncMock())
     monkeypatch.setattr(
-        "effectlog._core.features.schedules.ticker.Ticker.tick", AsyncMock(return_value=(False, math.inf))
+        "effectlog._core.worker.schedules.Ticker.tick", AsyncMock(return_value=(False, math.inf))
     )
     gates.update({n: asyncio.Event() for n in range(10)})
     runs = await log.enqueue_many(short, [(n,) for n in gates])

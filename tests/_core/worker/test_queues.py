@@ -10,7 +10,7 @@ from support.on_each_store import log
 from support.polling import eventually
 
 from effectlog import ConfigurationError, EffectLog, Retry, RunFailed, current_log, durable_task, effect
-from effectlog._core.features.undo.task import PREFIX
+from effectlog._core.execution.undo import PREFIX
 
 __all__ = ["log"]
 

@@ -17,12 +17,12 @@ from effectlog._base.model import AttemptOutcome, EffectState
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.writes import branch_mark, post_mark, post_note
 from effectlog._core.decorators.registry import specs_named
+from effectlog._core.effects.determinism.detours import ask_to_resend, may_ask_to_resend
 from effectlog._core.effects.determinism.earlier_steps import EarlierSteps
 from effectlog._core.effects.determinism.fail_over import CaughtErrors, Failure, LaterStep, Step
 from effectlog._core.effects.determinism.fallbacks import is_time_limit, raisers
 from effectlog._core.effects.determinism.harmless import is_alert, is_harmless
 from effectlog._core.effects.error_fields import as_raised
-from effectlog._core.features.approvals.detours import ask_to_resend, may_ask_to_resend
 from effectlog._core.flow import keys_known_to, knowing
 from effectlog.store import mark_forms as forms
 

@@ -8,6 +8,7 @@ from effectlog._core.attempt import concurrent_work as beside_module
 from effectlog._core.attempt import writes as writes_module
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.journal import Journal
+from effectlog._core.effects import approvals as ask_module
 from effectlog._core.effects import call as call_module
 from effectlog._core.effects import doubt_policy as policy_module
 from effectlog._core.effects import parking as parking_module
@@ -16,11 +17,10 @@ from effectlog._core.effects import replay as replay_module
 from effectlog._core.effects import settle_doubt as doubt_module
 from effectlog._core.effects import waits as waits_module
 from effectlog._core.effects.call_state import CallState
+from effectlog._core.effects.limits import slots as rate_limits_module
 from effectlog._core.execution import outcome as outcome_module
+from effectlog._core.execution import undo as undo_task
 from effectlog._core.execution.takeover import expire
-from effectlog._core.features.approvals import ask as ask_module
-from effectlog._core.features.limits import slots as rate_limits_module
-from effectlog._core.features.undo import task as undo_task
 from effectlog._tools.operator import undo_progress
 from effectlog.store.rules import approvals as approval_rules
 from effectlog.store.rules import effects as effect_rules

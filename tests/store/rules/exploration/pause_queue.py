@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import astuple, replace
 
 from effectlog._base.model import MarkKind
-from effectlog._core.features.limits.upkeep import tidy_limits
+from effectlog._core.worker.limits import tidy_limits
 from effectlog.store import commands as c
 from effectlog.store.rows import LimitRow
 from effectlog.store.rules import holds_and_waits, rate_limits

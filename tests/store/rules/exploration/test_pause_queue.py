@@ -8,7 +8,7 @@ from store.rules.exploration.pause_queue import BANK, Queue, search
 from store.rules.exploration.scopes import STOPPED
 from store.rules.exploration.search import Search
 
-from effectlog._core.features.limits.outages import _note
+from effectlog._core.effects.limits.outages import _note
 from effectlog.store import commands as c
 from effectlog.store.rules import rate_limits as rules
 

@@ -26,8 +26,8 @@ from effectlog._core.effects.dispatch import perform
 from effectlog._core.effects.recorded import Recorded
 from effectlog._core.effects.sync_or_async import Commit, Invoke
 from effectlog._core.engine.runtime import Runtime
-from effectlog._core.features.undo import task as task_module
-from effectlog._core.features.undo.task import undo_run, undo_task
+from effectlog._core.execution import undo as task_module
+from effectlog._core.execution.undo import undo_run, undo_task
 from effectlog._core.keys import Seals
 from effectlog._tools.operator import undo_progress
 from effectlog.codec import JsonCodec
