@@ -60,6 +60,7 @@ NEEDED_IN = {
         _core/effects/test_written_arguments.py _core/runs/test_live_errors.py
         system/test_frozen_time.py system/patient _core/effects/determinism/test_everyday_jobs.py
         _core/effects/determinism/test_handlers.py _core/effects/determinism/test_real_clients.py
+        _core/effects/determinism/test_changed_keys.py
     """,
     "history": "released/programs released/migrations",
 }

@@ -23,16 +23,16 @@ from effectlog._base.model import EffectState, Policy
 from effectlog._base.retry import Patient, Retry
 from effectlog._base.stored_phrases import NOT_UNDONE
 from effectlog._core import carried
-from effectlog._core.attempt import around
 from effectlog._core.attempt.attempt import Attempt
-from effectlog._core.attempt.changed_keys import EarlierRecords
 from effectlog._core.attempt.once_marks import joined_runs
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.approvals import Approval
 from effectlog._core.decorators.registry import declared_effects
 from effectlog._core.decorators.spec import DEFAULT_RETRY, Annotation, EffectCall, EffectSpec, TaskSpec
 from effectlog._core.decorators.undo import undos
+from effectlog._core.effects.determinism.changed_keys import EarlierRecords
 from effectlog._core.effects.replay import action_for, recorded_result, released
+from effectlog._core.execution import around
 from effectlog._core.keys import fingerprints, is_same_function, new_run_id
 from effectlog.codec import orm_rows, tenants
 from effectlog.errors import (
