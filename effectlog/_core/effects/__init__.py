@@ -1,1 +1,4 @@
-"""Runs one effect call or wait. Start with ``Call``: replay, doubt, *started* record, request, outcome."""
+"""What one effect call or wait does, including an effect's own ``retry=``.
+
+Start with ``Call``: replay, doubt, *started* record, request, outcome.
+"""

@@ -164,7 +164,7 @@ async def abandon(engine: Engine, running: RunningAttempts, patience: float) -> 
         finally:
             await running.release()
 
-    if running.loop is None:
+    if not running.has_started:
         running.end_effects()  # ``log.run`` is still waiting for its run to become due.
     else:
         await on_loop(running.loop, drain)

@@ -10,7 +10,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from effectlog._core import telemetry
 from effectlog._core.attempt.attempt import Attempt
@@ -81,7 +81,7 @@ class Take(Operation[Taken]):
 
     async def _host(self, taken: Future[Taken], call: InFlight) -> None:
         caller = self.attempt
-        host: RunningAttempts = caller.host
+        host = cast("RunningAttempts", caller.host)
         sent = time.monotonic()
         outcomes, claimed = await host.claim(
             self.run_id, self.task, self.before, until=caller.lease.until, chain=caller.chain

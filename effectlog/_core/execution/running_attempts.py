@@ -41,6 +41,9 @@ class RunningAttempts:
     ``takes_up`` tells whether the owner resumes runs of a task by itself, without a caller of ``once``.
     """
 
+    loop: asyncio.AbstractEventLoop
+    """The loop that executes the attempts. It is set with ``has_started``, by the first attempt."""
+
     def __init__(self, runtime: Runtime, owner: Owner, takes_up: Callable[[str], bool] | None = None) -> None:
         self.owner = owner
         self.is_worker = takes_up is not None
@@ -54,8 +57,7 @@ class RunningAttempts:
         self._engine = runtime.engine
         self._executions: dict[asyncio.Task[RunEnd | None], AttemptExecutor] = {}
         self._effects_ended = False
-        self.loop: asyncio.AbstractEventLoop | None = None
-        """The loop that executes the attempts, or None before the first attempt."""
+        self.has_started = False
 
     def __len__(self) -> int:
         return len(self._executions)
@@ -116,7 +118,7 @@ class RunningAttempts:
             caller.attempts.append(attempt)
         execution = AttemptExecutor(attempt)
         self.owner.add(attempt)
-        self.loop = asyncio.get_running_loop()
+        self.loop, self.has_started = asyncio.get_running_loop(), True
         running = execution.start(execution.run())
         self._executions[running] = execution
         running.add_done_callback(self._ended)

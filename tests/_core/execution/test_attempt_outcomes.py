@@ -77,7 +77,9 @@ def stopped(*stops: Stop, errors: int = 0, task: Any = None) -> Attempt:
     engine: Any = Engine()
     run = StoredRun(RunRow("run", "a task", RunState.RUNNING, 0.0, attempt=1, errors=errors), b"{}", 0.0)
     runtime = Runtime(engine, JsonCodec(), Seals(), 100, lease=30.0, heartbeat=10.0)
-    attempt = Attempt(runtime, run, task or Task(), lease=Lease(Owner(), engine, math.inf), make_call=make)
+    attempt = Attempt(
+        runtime, run, task or Task(), lease=Lease(Owner(), engine, math.inf), make_call=make, host=None
+    )
     for stop in stops:
         attempt.end(stop)
     return attempt

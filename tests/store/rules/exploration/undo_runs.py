@@ -114,6 +114,7 @@ class UndoRuns:
             task,
             lease=Lease(FakeOwner(), engine, float("inf")),
             make_call=lambda attempt, call: perform(Call(attempt, call)),
+            host=None,
         )
         program = task.function()
         token, answer = place.set(attempt), None
