@@ -8,10 +8,9 @@ from typing import TYPE_CHECKING
 
 from effectlog._base.contract import Destination
 from effectlog._base.model import Policy
-from effectlog._core.context import Request
 from effectlog._core.decorators.spec import EffectSpec
-from effectlog._core.providers.stripe_mocks import HOW_TO_MOCK, is_mocked
-from effectlog._core.providers.stripe_sdk import Traffic, is_stripe, patch_on_import, patch_sdk, sent_in
+from effectlog._core.providers.stripe_mocks import HOW_TO_MOCK
+from effectlog._core.providers.stripe_sdk import Traffic, is_stripe, patch_on_import, patch_sdk
 
 if TYPE_CHECKING:  # ``effectlog.clients.stripe`` doesn't load the store.
     from effectlog.store.rows import EffectRow
@@ -23,12 +22,6 @@ If it is missing, or isn't the effect's attempt, an open request may have carrie
 """
 _ONE_COUNT_NOTE = "keys_supplied_in"
 """The same field for keys that count requests across accounts. An effect that has it keeps that count."""
-SHARED_COUNT = (
-    "it writes to one path of Stripe with several API keys, so a resend that skips one write would "
-    "repeat another. Check each account, finish the writes by hand, and resolve it as applied. For "
-    "later runs, make each write an effect, or use one API key with stripe_account="
-)
-"""Why an effect is held once ``Request.on_shared_count`` was called."""
 
 
 def _were_supplied(effect: EffectRow) -> bool:
@@ -57,12 +50,6 @@ def prepare(
     )
     contract = spec.destination_json if earlier is None else earlier.destination
     return {Traffic: traffic}, None if traffic.follows_unkeyed else _with_note(contract, note, attempt)
-
-
-def would_send_key(request: Request) -> bool:
-    """Whether the SDK would have got a key, had it not been mocked or failed before its first POST."""
-    only_read = is_stripe(request.destination) and bool(sent_in(request)) and not request.posted
-    return is_mocked(request) or only_read
 
 
 def danger_of_resend(effect: EffectRow, contract: Destination) -> str:

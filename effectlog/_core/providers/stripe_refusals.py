@@ -25,11 +25,6 @@ _NOT_PROCESSED: Final = (None, 403, 429)
 _CLASSES: Final = _REFUSALS | {403: "stripe.PermissionError", 429: "stripe.RateLimitError"}
 type StripeVerdict = Literal["declined", "refused"]
 
-# The advice for a stuck doubt and for an error after a write. Stored errors contain ``REPEATS``.
-REPEATS: Final = "Stripe repeats this error"
-WHERE_TO_CHECK: Final = "Check at Stripe"
-EARLIER_WRITE: Final = "an earlier write to Stripe may have been applied"
-
 
 class Sent(Struct):
     """One request of the SDK, including the SDK's own retries of it."""

@@ -16,27 +16,31 @@ from support.released_builds import unpack
 
 from effectlog._base.contract import Verdict
 from effectlog._core.effects.error_policy import Facts, Outcome, decide, means_not_sent
-from effectlog._core.providers.proof import Signs, prove
+from effectlog._core.providers.proof import Case, prove
 
 RESENT = {"alone": False, "after_lost": True}
 REPEATED_400 = {"by_stripe": "refused", "repeated": 400}
 LOST = {"needs_key": True, "cut_off": True, "by_client": True}
 NOT_TAKEN = {"needs_key": True, "not_taken": True, "by_client": True}
-VALUES = {one.name: (False, True) for one in (*fields(Facts), *fields(Signs)) if one.type is bool} | {
-    "verdict": tuple(Verdict),
+SIGNS = {
+    "refused_message": (False, True),
     "by_stripe": (None, "declined", "refused"),
-    "repeated": (0, 400, 402, 404, 500),
+    "repeated": (0, 400, 402, 404, 500),  # The 404 stands for every other status below 500.
+    "after_write": (False, True),
+    "by_model": (False, True),
 }
-"""What each fact and each sign may be. The 404 stands for every other status below 500."""
+"""The keyword arguments of ``prove``."""
+FLAGS = {one.name for one in (*fields(Facts), *fields(Case)) if one.type is bool} - {"declared", "may_repeat"}
+"""Those two only say where to look for the signs."""
+VALUES = dict.fromkeys(sorted(FLAGS), (False, True)) | SIGNS | {"verdict": tuple(Verdict)}
 
 
 def facts_of(**given: object) -> Facts:
-    """Give each table its share of these values, and the second table's proof to the first."""
+    """Give each table its share of these values, and the providers' proof to the journal's table."""
     assert given.keys() <= VALUES.keys()
-    signs, facts = (
-        {k: v for k, v in given.items() if k in kind.__struct_fields__} for kind in (Signs, Facts)
-    )
-    return Facts(**facts, proof=prove(Signs(**signs)))
+    case, facts = ({k: v for k, v in given.items() if k in kind.__struct_fields__} for kind in (Case, Facts))
+    signs = {name: given.get(name, values[0]) for name, values in SIGNS.items()}
+    return Facts(**facts, proof=prove(Case(**case), **signs))
 
 
 ROWS = {
@@ -97,8 +101,8 @@ def test_a_repeated_400_spends_the_key_unless_something_depends_on_it(depends: d
     assert not facts_of(**REPEATED_400, **depends).proof.spends_key
 
 
-class Case:
-    """Stands in for ``Facts`` and ``Signs``. It chooses a value only once a table or a test reads it."""
+class Combination:
+    """Stands in for ``Facts`` and ``Case``. It chooses a value only once a table or a test reads it."""
 
     answers_all = Facts.answers_all
 
@@ -108,7 +112,7 @@ class Case:
 
     def __getattr__(self, name: str) -> object:
         if name == "proof":
-            value = prove(self)
+            value = prove(self, **{sign: getattr(self, sign) for sign in SIGNS})
         else:
             value, *rest = VALUES[name]
             self._others += [self.chosen | {name: one} for one in rest]
@@ -117,11 +121,11 @@ class Case:
         return value
 
 
-def exhaust(check: Callable[[Case], None]) -> None:
+def exhaust(check: Callable[[Combination], None]) -> None:
     """Check all combinations of ``VALUES``. One call covers those that differ only in what it never reads."""
     waiting, covered = [{}], 0
     while waiting:
-        case = Case(waiting.pop(), waiting)
+        case = Combination(waiting.pop(), waiting)
         # ``stripe_refusals.refusal_of`` gives no verdict once a write may have been applied.
         if not (case.by_stripe and case.after_write):
             check(case)
@@ -130,7 +134,7 @@ def exhaust(check: Callable[[Case], None]) -> None:
 
 
 def test_no_combination_of_facts_takes_a_guess_for_proof() -> None:
-    def check(case: Case) -> None:
+    def check(case: Combination) -> None:
         outcome = decide(case)
         if outcome in (Outcome.FINAL, Outcome.HELD, Outcome.SET_ASIDE, Outcome.NOT_APPLIED):
             assert case.final or case.not_applied or case.by_stripe or case.refused_message, case.chosen
@@ -154,7 +158,7 @@ def test_a_missing_key_only_ever_stops_the_resend_of_a_doubt() -> None:
         def __getattr__(self, name: str) -> object:
             return getattr(self.case, name)
 
-    def check(case: Case) -> None:
+    def check(case: Combination) -> None:
         keyed = decide(With(case=case, has_key=True))
         keyless = decide(With(case=case, **LOST, crashed=False, has_key=False, not_taken=False))
         assert keyless is (Outcome.NOT_RESENT if keyed is Outcome.IN_DOUBT else keyed), case.chosen
@@ -174,13 +178,13 @@ def test_the_two_tables_decide_as_the_single_table_of_24f3d176(tmp_path: Path) -
     class AsThen:
         answers_all = single.Facts.answers_all
 
-        def __init__(self, case: Case) -> None:
+        def __init__(self, case: Combination) -> None:
             self.case = case
 
         def __getattr__(self, name: str) -> object:
             return getattr(self.case, name) or (name == "not_applied" and self.case.refused_message)
 
-    def check(case: Case) -> None:
+    def check(case: Combination) -> None:
         then = AsThen(case)
         before, now = single.decide(then), decide(case)
         spent = now is Outcome.NOT_APPLIED and case.proof.spends_key
