@@ -1,5 +1,5 @@
 """What one attempt remembers: its journal, its lease, its active calls, and why it stops.
 
-The parts keep that state and guard it between threads. The rules that read it stand in ``effects/`` and
-``execution/``.
+The parts keep that state, and coordinate the threads and asyncio tasks that share it. What is sent is decided
+in ``effects/``, and the run's next state in ``execution/``.
 """

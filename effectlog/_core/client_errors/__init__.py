@@ -1,1 +1,4 @@
-"""Reads what the error of a client library proves. ``effectlog.clients.failures`` is its public face."""
+"""Reads in a client library's error whether the request was sent, and what its status was.
+
+``effectlog.clients.failures`` is its public face.
+"""

@@ -7,7 +7,7 @@ from effectlog._base.user_warnings import is_first_in_process, warn
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.context import Request
 from effectlog._core.effects.call_state import CallState
-from effectlog._core.providers import how_to_send_key, is_mocked, sent_in, supplies_keys
+from effectlog._core.providers import how_to_send_key, is_mocked, supplies_keys, used_sdk
 
 _ever_keyed: dict[str, bool] = {}
 """Whether an effect's function has used a key in any call that has ended in this process, by name."""
@@ -31,7 +31,7 @@ def check_return(state: CallState, request: Request, *, resent: bool) -> None:
 def _check_adapter(state: CallState, request: Request) -> None:
     """Warn if an effect that is to be resent has written through an adapter that knew no header."""
     spec = state.spec
-    unkeyed = request.posted and not request.keyed and not sent_in(request)
+    unkeyed = request.posted and not request.keyed and not used_sdk(request)
     if unkeyed and spec.destination is None and spec.declared_doubt and spec.policy is Policy.RESEND:
         _warn_once(
             state,

@@ -37,7 +37,7 @@ def _note_of(effect: EffectRow | None) -> str:
 def prepare(
     spec: EffectSpec, effect: EffectRow | None, attempt: int
 ) -> tuple[dict[type, object], str | None]:
-    """Prepare the SDK for a request. Return its ``of_providers``, and the contract if that gets a note."""
+    """Prepare the SDK for a request. Return ``Request.of_providers``, and any contract to store with it."""
     supplies = patch_sdk()  # Under any contract, so that a key of the caller's own is seen.
     if not supplies or not is_stripe(spec.destination):
         return {}, None

@@ -20,6 +20,7 @@ from effectlog._core.providers.proof import Case, prove
 
 RESENT = {"alone": False, "after_lost": True}
 REPEATED_400 = {"by_stripe": "refused", "repeated": 400}
+DECLINED_AGAIN = {"by_stripe": "declined", "repeated": 402, **RESENT}
 LOST = {"needs_key": True, "cut_off": True, "by_client": True}
 NOT_TAKEN = {"needs_key": True, "not_taken": True, "by_client": True}
 SIGNS = {
@@ -30,8 +31,8 @@ SIGNS = {
     "by_model": (False, True),
 }
 """The keyword arguments of ``prove``."""
-FLAGS = {one.name for one in (*fields(Facts), *fields(Case)) if one.type is bool} - {"declared", "may_repeat"}
-"""Those two only say where to look for the signs."""
+FLAGS = {one.name for one in (*fields(Facts), *fields(Case)) if one.type is bool} - {"may_repeat"}
+"""``may_repeat`` only says how to read the signs."""
 VALUES = dict.fromkeys(sorted(FLAGS), (False, True)) | SIGNS | {"verdict": tuple(Verdict)}
 
 
@@ -50,11 +51,16 @@ ROWS = {
     "2": (facts_of(final=True, turned_away=True, deduplicates=True, **RESENT), Outcome.SET_ASIDE),
     "2 after a write": (facts_of(final=True, turned_away=True, after_write=True, **RESENT), Outcome.IN_DOUBT),
     "2 needs a lost answer": (facts_of(final=True, turned_away=True), Outcome.FINAL),
+    "2 needs more than a doubt": (facts_of(final=True, turned_away=True, alone=False), Outcome.FINAL),
     "3": (facts_of(final=True, **RESENT), Outcome.HELD),
     "4": (facts_of(final=True, deduplicates=True, after_write=True, **RESENT), Outcome.FINAL),
     "4 replaceable": (facts_of(final=True, replaceable=True), Outcome.FINAL),
     "4 not after a write": (facts_of(final=True, replaceable=True, after_write=True), Outcome.IN_DOUBT),
     "4 not after a doubt": (facts_of(final=True, replaceable=True, alone=False), Outcome.IN_DOUBT),
+    "4 after a doubt that the decline answers": (
+        facts_of(final=True, replaceable=True, deduplicates=True, not_applied=True, **DECLINED_AGAIN),
+        Outcome.FINAL,
+    ),
     "5": (facts_of(not_applied=True), Outcome.NOT_APPLIED),
     "5 not after a write": (facts_of(not_applied=True, after_write=True), Outcome.IN_DOUBT),
     "5 before a provider": (facts_of(by_stripe="declined", not_applied=True), Outcome.NOT_APPLIED),
@@ -70,6 +76,7 @@ ROWS = {
     "6.4": (facts_of(repeated=500), Outcome.STUCK),
     "6.5": (facts_of(only_asks=True, by_model=True, **RESENT), Outcome.CLEARED),
     "6.5 not before an undo": (facts_of(only_asks=True, by_model=True, would_undo=True), Outcome.IN_DOUBT),
+    "6.5 only for its failure": (facts_of(only_asks=True), Outcome.IN_DOUBT),
     "6.6": (facts_of(only_asks=True, cancelled=True, would_undo=True, **RESENT), Outcome.CLEARED),
     "6.6 only for a model": (facts_of(cancelled=True), Outcome.IN_DOUBT),
     "7 allows copies": (facts_of(**LOST | {"needs_key": False}), Outcome.IN_DOUBT),
@@ -77,11 +84,16 @@ ROWS = {
     "7 a crash": (facts_of(**LOST, crashed=True), Outcome.IN_DOUBT),
     "8": (facts_of(**NOT_TAKEN), Outcome.IN_DOUBT),
     "8 not after a write": (facts_of(**NOT_TAKEN, seen_write=True), Outcome.NOT_RESENT),
+    "8 not after a provider's write": (facts_of(**NOT_TAKEN, after_write=True), Outcome.NOT_RESENT),
     "9": (facts_of(needs_key=True, deduplicates=True, by_client=True), Outcome.IN_DOUBT),
     "9 not if cut off": (facts_of(**LOST, deduplicates=True), Outcome.NOT_RESENT),
     "10": (facts_of(needs_key=True, own_retry=True), Outcome.IN_DOUBT),
     "10 not a client's": (facts_of(needs_key=True, own_retry=True, by_client=True), Outcome.NOT_RESENT),
     "10 not after a write": (facts_of(needs_key=True, own_retry=True, seen_write=True), Outcome.NOT_RESENT),
+    "10 not after a provider's write": (
+        facts_of(needs_key=True, own_retry=True, after_write=True),
+        Outcome.NOT_RESENT,
+    ),
     "11": (facts_of(needs_key=True), Outcome.NOT_RESENT),
     "11 after row 2": (
         facts_of(needs_key=True, final=True, turned_away=True, after_write=True, **RESENT),
@@ -95,10 +107,33 @@ def test_each_row_of_the_table_gives_its_outcome(facts: Facts, outcome: Outcome 
     assert decide(facts) is outcome
 
 
-@pytest.mark.parametrize("depends", [{"alone": False}, {"id_is_read": True}, {"later_step": True}], ids=str)
-def test_a_repeated_400_spends_the_key_unless_something_depends_on_it(depends: dict[str, bool]) -> None:
+@pytest.mark.parametrize(
+    "other",
+    [{"alone": False}, {"id_is_read": True}, {"later_step": True}, {"by_stripe": None}, {"repeated": 402}],
+    ids=str,
+)
+def test_only_a_repeated_400_spends_the_key_and_only_if_nothing_depends_on_it(
+    other: dict[str, object],
+) -> None:
     assert facts_of(**REPEATED_400).proof.spends_key
-    assert not facts_of(**REPEATED_400, **depends).proof.spends_key
+    assert not facts_of(**REPEATED_400 | other).proof.spends_key
+
+
+@pytest.mark.parametrize(
+    ("facts", "is_unsent"),
+    [
+        (facts_of(not_applied=True), True),
+        (facts_of(unconnected=True), True),
+        (facts_of(unconnected=True, after_write=True), False),
+        (facts_of(not_applied=True, by_stripe="declined"), False),
+        (facts_of(), False),
+    ],
+    ids=["refusal", "no connection", "after a write", "decline", "unknown"],
+)
+def test_the_task_may_take_only_a_refusal_or_no_connection_for_not_sent(
+    facts: Facts, is_unsent: bool
+) -> None:
+    assert means_not_sent(facts, decide(facts)) is is_unsent
 
 
 class Combination:

@@ -79,7 +79,7 @@ async def test_a_sync_effect_that_blocks_other_runs_warns_once_at_the_call(tmp_p
 
 async def test_a_short_block_is_not_warned_of(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = SimpleNamespace(monotonic=count(step=0.09).__next__)  # Each call takes 0.09 s, on any machine.
-    for module in ("effects.dispatch", "checks.effect_calls"):
+    for module in ("effects.dispatch", "effects.call_warnings"):
         monkeypatch.setattr(f"effectlog._core.{module}.time", clock)
     assert await told(tmp_path / "runs.db", calls_short) == []
 

@@ -7,7 +7,7 @@ once. After reordering a function, check its ordinals: ``pytest -s`` prints what
 from __future__ import annotations
 
 PLANTED = {
-    "ask._is_over: turn comparison 3": "a question beside an effect",
+    "approvals._is_over: turn comparison 3": "a question beside an effect",
     "approvals._refusal: skip if 2": "an approval",
     "approvals.answer: drop call 3": "an approval",
     "approvals.ask: drop call": "an approval that expires",
@@ -72,9 +72,9 @@ AGAINST_UNDO = {
     "outcome.dead_letter_run: skip if 1": (_ON_FAILURE, "has failed, and its undo has not begun"),
     "undo_progress._is_late: drop operand 2": (_ON_FAILURE, "recorded after the undo is not shown"),
     "runs.retry: skip if 2": (_ON_FAILURE, "a run goes on or has succeeded, though its undo has begun"),
-    "task._call_for: turn comparison 6": (_ON_FAILURE, "another result or argument than was recorded"),
-    "task._undo_all: turn comparison 4": (_ON_FAILURE, "does not say what it has sent"),
-    "task._undoables: turn comparison": (_ON_FAILURE, "an effect that happened stays done"),
+    "undo._call_for: turn comparison 6": (_ON_FAILURE, "another result or argument than was recorded"),
+    "undo._undo_all: turn comparison 4": (_ON_FAILURE, "does not say what it has sent"),
+    "undo._undoables: turn comparison": (_ON_FAILURE, "an effect that happened stays done"),
     "undo.begin: drop call 3": (_ON_FAILURE, "an undo does not await its run"),
     "undo.begin: skip if": (_ON_FAILURE, "not with exactly one run"),
     "undo.begin: turn result 1": (_ON_FAILURE, "told wrongly whether it had begun before"),
