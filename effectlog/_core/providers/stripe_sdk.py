@@ -53,7 +53,8 @@ class Traffic(Struct):
 
 
 def _traffic_of(request: Request) -> Traffic:
-    return cast("Traffic", request.of_providers.setdefault(Traffic, Traffic()))  # One for all its threads.
+    notes = request.of_providers  # ``setdefault`` gives all threads of the request the same one.
+    return cast("Traffic", notes.get(Traffic) or notes.setdefault(Traffic, Traffic()))
 
 
 def sent_in(request: Request) -> list[Sent]:
