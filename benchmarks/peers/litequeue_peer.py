@@ -23,7 +23,7 @@ def measure(store: str, runs: int, calls: int, _at_a_time: int) -> Rate:
     while (message := queue.pop()) is not None:
         for number in range(int(message.data)):
             _trivial(number)
-        queue.done(message.message_id)
+        queue.done(message.message_id, claim_id=message.claim_id)
     # It keeps no results. All that can be fetched is whether a message is done.
     ended = [queue.get(message_id).done_time for message_id in put]
     rate = watch.rate(runs * calls)
