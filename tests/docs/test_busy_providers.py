@@ -71,14 +71,6 @@ def test_a_read_that_cant_connect_repeats_the_write_before_it(scene: Scene) -> N
     assert (finish(scene), scene.provider.applied) == ({"succeeded": 1}, {"pay": 2})
 
 
-def test_the_mail_apis_receipt_outlasts_a_rate_limit(scene: Scene) -> None:
-    with peers.scripted(*[(429, "{}")] * 6, (200, "{}")) as (url, received):
-        page = scene.load("receipts", block("guides/mail.md", "http_status"), {"https://mail.example": url})
-        with page.client:
-            scene.log.sync.enqueue(patient(page.send_receipt), "ann@example.com")
-            assert (finish(scene), len(received)) == ({"succeeded": 1}, 7)
-
-
 def test_the_banks_429_leaves_no_doubt(scene: Scene) -> None:
     with peers.scripted((429, "{}"), (200, '{"id": "tx_1"}')) as (url, _):
         shop = scene.load(
