@@ -110,10 +110,11 @@ PACED = ("examples/local_model.py", "examples/support_chat.py")
 @pytest.mark.parametrize("where", CODE)
 def test_an_example_names_its_keys_and_policies_and_never_sleeps(where: str) -> None:
     tree = ast.parse(CODE[where])
-    for name, option in {"durable_task": "key=", "effect": "in_doubt=|destination="}.items():
+    notifiers = re.findall(r"on_held=(\w+)", CODE[where])  # effectlog keys their runs, and a schedule's.
+    for name, option in {"durable_task": "key=|every=", "effect": "in_doubt=|destination="}.items():
         for function in decorated(tree, name):
             (decorator,) = (one for one in map(ast.unparse, function.decorator_list) if one.startswith(name))
-            assert re.search(option, decorator), function.name
+            assert re.search(option, decorator) or function.name in notifiers, function.name
     assert len(re.findall(r"\b(?:time|asyncio)\.sleep\b", CODE[where])) == (where in PACED)
 
 
