@@ -16,6 +16,7 @@ from unittest.mock import Mock
 import pytest
 from support.manual import read_page, saved_files
 from support.side_by_side import until
+from support.snippets import code_blocks
 
 from effectlog import EffectLog, Retry, RunHeld, current_attempt, durable_task, effect, operation_id
 
@@ -162,6 +163,29 @@ def test_a_log_that_opens_before_the_test_fails_it(at_import: bool, tmp_path: Pa
     assert (tmp_path / "shop.db").exists() == at_import
 
 
+MAILS = """
+import mailer
+
+def test_as_before(capsys):
+    mailer.send_email("ann@example.com", "Hello", "")
+    assert capsys.readouterr().out == "mail to ann@example.com\\n"
+
+def test_through_a_worker(effectlog_store, capsys):
+    with mailer.log, mailer.log.sync.worker():
+        mailer.send_email("ann@example.com", "Hello", "").result(timeout=20)
+    assert capsys.readouterr().out == "mail to ann@example.com\\n"
+"""
+
+
+def test_the_fixture_makes_a_sender_that_enqueues_send_at_once(tmp_path: Path) -> None:
+    helpers = code_blocks(read_page("guides/existing_code.md"), "python")
+    (helper,) = (block for block in helpers if "def send_email" in block)
+    (fixture,) = (block for block in code_blocks(read_page("guides/testing.md"), "py") if "unwrap" in block)
+    (tmp_path / "mailer.py").write_text(helper.partition("with log,")[0], encoding="utf-8")
+    (tmp_path / "conftest.py").write_text(fixture, encoding="utf-8")
+    pytest_in(tmp_path, MAILS, passed=2)
+
+
 @pytest.mark.parametrize("by_caller", [False, True])
 @pytest.mark.parametrize(
     ("declared", "calls", "raised"),
@@ -172,7 +196,7 @@ def test_a_log_that_opens_before_the_test_fails_it(at_import: bool, tmp_path: Pa
         ({"in_doubt": "hold", "not_applied": AssertionError}, 3, AssertionError),
     ],
 )
-def test_a_raising_mock_does_what_the_table_says(
+def test_a_mocks_failed_assert_counts_like_any_other_error(
     effect_log: EffectLog, declared: dict[str, Any], calls: int, raised: type[Exception], by_caller: bool
 ) -> None:
     bank = Mock(side_effect=AssertionError)
