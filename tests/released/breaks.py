@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 BREAKS: dict[str, str] = {}
-"""Maps the start of a test's finding to the words of its upgrade step in the changelog."""
+"""Maps the start of a test's finding to the words of its step in docs/operations/upgrading.md."""
 
 
 def unlisted(findings: Iterable[str]) -> list[str]:

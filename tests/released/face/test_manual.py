@@ -165,7 +165,7 @@ def test_scripts_get_the_same_exit_statuses_fields_spans_and_metrics(tmp_path: P
 
 
 def test_each_break_has_its_upgrade_step() -> None:
-    steps = " ".join(read_page("changelog.md").split())
+    steps = " ".join(read_page("operations/upgrading.md").split())
     assert [words for words in BREAKS.values() if words not in steps] == []
 
 
