@@ -195,7 +195,7 @@ with EffectLog("a.db"): job(None), job(None)
         "mail ann\n",
     ),
 }
-"""A step's words, a program of the old release, the changes that obey the step, and the program's requests."""
+"""A step's words, a program of the old release, the changes that obey the step, and what it sends."""
 
 
 @pytest.mark.parametrize("step", STEPS)
