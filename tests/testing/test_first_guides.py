@@ -59,7 +59,8 @@ def test_every_task_of_a_guide_passes(guide: str, tmp_path: Path) -> None:
             r"\b80[0-2]\d\b", str(free.getsockname()[1]), (ROOT / guide).read_text(encoding="utf-8")
         )
     blocks = code_blocks(page, "py(?:thon)?")
-    programs = [block for block in blocks if "@durable_task" in block]
+    # README's payout needs a bank, and gets its matrix in docs/test_readme.py.
+    programs = [block for block in blocks if "@durable_task" in block and "def pay_out" not in block]
     assert programs
     with ExitStack() as servers:
         for block in blocks:

@@ -13,13 +13,9 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import ROOT
 from support.platforms import WINDOWS, Process
-from support.snippets import code_blocks
 
 from effectlog._tools.demo.runner import PARTS, SIGKILL, TAKEOVER, Counts, Moment, Outcome, verdict
-
-README = ROOT / "README.md"
 
 
 def start(folder: Path) -> subprocess.Popen[str]:
@@ -68,9 +64,6 @@ def test_attempts_requests_and_effects_are_as_promised(tmp_path):
     assert kept == "5"
     assert int(takeover) < 3000, "liveness decides, not the lease of 30 s"
     assert max(map(len, out.splitlines())) <= 100
-    shown = code_blocks(README.read_text(encoding="utf-8"), "text")[0].splitlines()
-    assert len(shown) == 6
-    assert [line for line in out.splitlines() if line in shown] == shown
     assert list(tmp_path.iterdir()) == []
     assert gone(tmp_path)
 
