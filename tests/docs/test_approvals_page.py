@@ -3,16 +3,32 @@
 from __future__ import annotations
 
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from support import ROOT
 from support.mail_server import mail_server, reserved_port
-from support.manual import read_page, saved_files
+from support.manual import read_page
+from support.snippets import code_blocks
 
 PAGE = read_page("guides/approvals.md")
 WHO = re.search(r"(?ms)^async def who\(.*?(?=^```)", PAGE)[0]
+(NOTIFYING,) = (block for block in code_blocks(PAGE, "py") if "on_held=" in block)
+
+PAYOUTS = f"""
+from effectlog import durable_task, effect
+from effectlog.clients.failures import NOT_SENT
+from seller_payouts import mail_finance
+
+@effect(key="payout", in_doubt="hold", not_applied=NOT_SENT, approval="Pay {{cents}} cents to {{payee}}?")
+def pay(payee, cents):
+    print("paying", payee)
+
+{NOTIFYING}
+"""
 
 SHOP = f"""
 import asyncio, re, sys
@@ -56,7 +72,9 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
-def test_finance_gets_one_link_and_only_another_person_can_approve(tmp_path: Path) -> None:
+def test_finance_gets_one_link_and_only_another_person_can_approve(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def shop(*arguments: str) -> str:
         command = [sys.executable, "-u", "shop.py", *arguments]
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=50, check=False)
@@ -64,10 +82,13 @@ def test_finance_gets_one_link_and_only_another_person_can_approve(tmp_path: Pat
         return done.stdout
 
     with reserved_port() as port, mail_server(port, first="451 try later") as inboxes:
-        (tmp_path / "payouts.py").write_text(saved_files(PAGE)["payouts.py"].replace("8025", str(port)))
+        (tmp_path / "payouts.py").write_text(PAYOUTS)
+        shutil.copy(ROOT / "examples/seller_payouts.py", tmp_path)
+        monkeypatch.setenv("SMTP_PORT", str(port))
+        monkeypatch.setenv("BANK_URL", "")
         (tmp_path / "shop.py").write_text(SHOP)
         assert shop() == ""
-        reason, link = inboxes.mails["finance@shop.example"][0].get_content().splitlines()
+        reason, link = inboxes.mails["finance@example.com"][0].get_content().splitlines()
         assert f"`{reason}`" in PAGE
         assert sorted(shop(link).splitlines()) == ["ann 303", "bob 403", "paying Acme"]
-    assert inboxes.counts("finance@shop.example") == (2, 1)
+    assert inboxes.counts("finance@example.com") == (2, 1)

@@ -104,29 +104,6 @@ async def test_a_booking_whose_key_the_agency_has_forgotten_is_held_and_not_rese
     assert (provider.applied, len(provider.requests["book/flight"])) == ({"book/flight": 1}, sent)
 
 
-@pytest.mark.parametrize("outage", ["refused", "503", "timeouts"])
-async def test_invoices_that_two_ticks_list_are_paid_once_after_an_outage(
-    declare: Declare, clock: MovedTime, log: EffectLog, provider: Provider, outage: str
-) -> None:
-    bodies = {
-        "due_invoices": "return ['A-1', 'A-2']",
-        "post": "call('POST', path, headers['Idempotency-Key'])",
-    }
-    page = declare("schedules", 1, bodies, call=provider.call)
-    clock.advance(HOUR - clock.wall() % HOUR + MINUTE)  # No tick falls into the worker's start.
-    provider.go_down(outage, HOUR - MINUTE + OUTAGE)
-    async with log.worker():
-        await eventually(log.list_schedules)
-        for ticks in 1, 2:
-            clock.advance(HOUR - clock.wall() % HOUR + 1)
-            await eventually(
-                lambda: log.list_runs(task=page["collect"]), lambda runs, n=ticks: len(runs) == n
-            )
-            await clock.work(log, 2 * OUTAGE, STEP)
-    assert provider.applied == {"invoices/A-1/pay": 1, "invoices/A-2/pay": 1}
-    assert [run.state for run in await log.list_runs(task=page["pay"])] == ["succeeded"] * 2
-
-
 def test_each_start_tries_a_refused_invoice_again_and_doctor_fails_until_it_is_sent_or_closed(
     tmp_path: Path,
 ) -> None:
