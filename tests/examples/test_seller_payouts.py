@@ -256,7 +256,6 @@ def test_each_of_300_sellers_is_paid_once_on_a_bad_day(shop: Shop) -> None:
     assert in_doubt <= shop.unpaid().keys()
     booked = [one for one in bank.transfers if one.iban in bank.spoiled]
     assert len(booked) == 11
-    assert all((200, []) in bank.searches[one.reference] for one in booked)
 
     # The search breaks for longer than the settle time. A seller whose transfer is booked changes the IBAN.
     bank.search_is_down, before = True, bank.paid()
@@ -267,6 +266,7 @@ def test_each_of_300_sellers_is_paid_once_on_a_bad_day(shop: Shop) -> None:
         shop.run_of(moved).retry()
     shop.let_pass(HOUR, HOUR)
     assert bank.paid_twice() == []
+    assert all((200, []) in bank.searches[one.reference] for one in booked)
     assert all((503, []) in bank.searches[one.reference] for one in booked)
     assert bank.paid() == before
 
@@ -365,6 +365,20 @@ def test_each_iban_needs_its_own_approval_and_the_summary_outlasts_a_mail_outage
     assert bank.paid() == sorted([(iban(1), LARGE), (iban(2), 1999)])
     assert (len(shop.mails("A payout waits")), len(shop.mails("Payouts"))) == (2, 1)
     assert {run.state for run in shop.runs()} == {"succeeded"}
+
+
+@pytest.mark.slow
+def test_a_refused_run_that_is_closed_for_a_payment_by_hand_is_not_retried(shop: Shop) -> None:
+    shop.ibans, shop.due = {"eve": mistyped(1)}, {"eve": 1999}
+    shop.start_mail_server()
+    shop.open()
+    assert shop.type(f"""effectlog enqueue seller_payouts:pay_all '["{MONTH}"]'""").code == 0
+    shop.let_pass()
+    assert shop.mails("Payouts")
+    assert shop.type(f"effectlog cancel --key {MONTH}:eve --state failed").code == 0
+    shop.save(eve=iban(1))
+    assert shop.type(f"effectlog retry --key {MONTH}:eve").out == "0 runs retried\n"
+    assert (shop.unpaid(), shop.bank.paid()) == ({"eve": "cancelled"}, [])
 
 
 @pytest.mark.parametrize(
