@@ -28,8 +28,10 @@ import json, sys
 from click.testing import CliRunner
 from effectlog.cli.main import command_line
 
+runner = CliRunner()
+runner.mix_stderr = False  # click 8.1 does otherwise.
 for line in sys.stdin:
-    done = CliRunner().invoke(command_line, json.loads(line))
+    done = runner.invoke(command_line, json.loads(line))
     print(json.dumps([done.exit_code, done.stdout, done.stderr]), flush=True)
 """
 UNPRIVILEGED = (
