@@ -16,6 +16,7 @@ import httpx
 from effectlog import (
     Applied,
     Destination,
+    EffectRejected,
     NotApplied,
     Rate,
     current_log,
@@ -80,7 +81,7 @@ def transfer(seller: str, iban: str, cents: int, number: int) -> str:
 
 @durable_task(name="payouts.pay", key="{month}:{seller}", retry="patient", on_held=notify)
 def pay(month: str, seller: str, cents: int) -> str:
-    refusals: dict[str, Refused] = {}
+    refusals: dict[str, Exception] = {}
 
     def untried_iban() -> str:
         iban: str = books()["ibans"][seller]
@@ -93,7 +94,7 @@ def pay(month: str, seller: str, cents: int) -> str:
         iban = fact(f"iban:{number}", untried_iban)
         try:
             return transfer(seller, iban, cents, number)
-        except Refused as refusal:  # Catch nothing else: after a timeout, the seller may have been paid.
+        except (Refused, EffectRejected) as refusal:  # Any other error may hide a payment.
             refusals[iban] = refusal
 
 

@@ -368,6 +368,29 @@ def test_each_iban_needs_its_own_approval_and_the_summary_outlasts_a_mail_outage
 
 
 @pytest.mark.slow
+def test_a_rejected_payout_outlasts_the_guides_purge_and_is_paid_to_its_next_iban(shop: Shop) -> None:
+    shop.ibans, shop.due = {"ann": iban(1), "cy": iban(2)}, {"ann": 4500, "cy": LARGE}
+    shop.start_mail_server()
+    shop.open()
+    assert shop.type(f"""effectlog enqueue seller_payouts:pay_all '["{MONTH}"]'""").code == 0
+    (question,) = eventually_sync(shop.log.list_questions, interval=0.1)
+    shop.log.reject(question.run_id, question.effect_key, by="dana")
+    shop.let_pass(MINUTE)
+    assert len(shop.mails(f"Payouts for {MONTH}: 1 of 2 failed")) == 1
+
+    options = re.search(r"`--older-than 90d (.*?)`", PAGE)[1]
+    assert shop.type(f"effectlog purge --older-than 0s {options}").code == 0
+    assert [run.idempotency_key for run in shop.runs()] == [f"{MONTH}:cy"]
+
+    shop.save(cy=iban(3))
+    shop.run_of("cy").retry()
+    (question,) = eventually_sync(shop.log.list_questions, interval=0.1)
+    shop.log.approve(question.run_id, question.effect_key, by="dana")
+    shop.let_pass(MINUTE)
+    assert (shop.unpaid(), shop.bank.paid()) == ({}, sorted([(iban(1), 4500), (iban(3), LARGE)]))
+
+
+@pytest.mark.slow
 def test_a_refused_run_that_is_closed_for_a_payment_by_hand_is_not_retried(shop: Shop) -> None:
     shop.ibans, shop.due = {"eve": mistyped(1)}, {"eve": 1999}
     shop.start_mail_server()
