@@ -82,7 +82,8 @@ together = threading.Barrier(10)
 @effect(
     key="refund together:{invoice}",
     approval="Refund {invoice}?",
-    approval_if=lambda **_: together.wait(20) >= 0,  # Nobody asks before all are about to.
+    # No thread asks before all are about to. A later attempt replays some calls, which would never come here.
+    approval_if=lambda **_: current_attempt().number > 1 or together.wait(20) >= 0,
 )
 def refund_together(invoice: str) -> str:
     sent.append(invoice)
@@ -142,7 +143,9 @@ async def test_ten_payments_side_by_side_are_ten_questions_at_once(
         assert len((await run.record()).attempts) == 1
         listed = [q.effect_key for q in await open_questions(log.run_service.engine) if q.run_id == run.id]
         assert sorted(listed) == sorted(question.effect_key for question in questions)
-        for question in questions:
+        await log.approve(run.id, questions[0].effect_key, by="ann")
+        await eventually(run.record, lambda record: sent and record.state == "held")  # The rest go later.
+        for question in questions[1:]:
             await log.approve(run.id, question.effect_key, by="ann")
         async with asyncio.timeout(30):
             while True:
