@@ -2,7 +2,7 @@
 
 It has no idempotency keys, so it books every valid request, even one whose reference it has seen.
 
-- ``POST /transfers`` takes JSON with ``iban``, ``cents`` and ``reference``, and answers 201 with the transfer.
+- ``POST /transfers`` takes JSON with ``iban``, ``cents`` and ``reference``, and returns the transfer (201).
   It answers 422 to an invalid field or a closed account, and 402 if the balance is too low.
 - ``GET /transfers?reference=...`` lists the transfers with that reference, once they are ``lag`` seconds old.
 - ``GET /statements/2026-11.csv`` exports the transfers that were booked in that month, in UTC.

@@ -1,6 +1,6 @@
 """Danger: the job that users copy from docs/guides/payouts.md pays a seller twice, or leaves one unpaid.
 
-The example runs unchanged, in real workers. They share a moved clock with the bank, which counts the payments.
+The example runs unchanged, in real workers. They share a moved clock with the bank, which counts payments.
 """
 
 from __future__ import annotations
@@ -62,8 +62,8 @@ def mistyped(account: int) -> str:
 class BadBank(Bank):
     """Each of ``faults`` spoils the first transfer to one of the ``victims``, in the order of arrival.
 
-    A fault says whether the transfer is "booked" or "dropped", and then how it ends: "502", or "silence" until
-    the client gives up. "stall" is a silence that sets ``stalled``. None is no fault.
+    A fault says whether the transfer is "booked" or "dropped", and then how it ends: "502", or "silence"
+    until the client gives up. "stall" is a silence that sets ``stalled``. None is no fault.
     """
 
     def __init__(self, clock: MovedTime) -> None:
@@ -202,7 +202,7 @@ class Shop:
         return Terminal(self.folder, self.clock.store)(*arguments, env=self.variables)
 
     def audit(self, statement: str) -> tuple[int, list[int]]:
-        """Type the guide's command for a past month. Return its status, and how many findings of each kind."""
+        """Type the guide's command for a past month. Return its status, and its findings' counts by kind."""
         (self.folder / "statement.csv").write_text(statement, encoding="utf-8")
         command = re.search(r"effectlog reconcile .*", PAGE.replace("\\\n", ""))[0]
         period = re.search(r"`(--complete-from [^`]+)`", PAGE)[1]
