@@ -84,7 +84,8 @@ def documents(text: str) -> list[dict[str, Any]]:
 def test_what_is_higher_than_the_terminal_is_told(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(output.shutil, "get_terminal_size", lambda: os.terminal_size((10, 6)))
+    monkeypatch.setenv("COLUMNS", "10")
+    monkeypatch.setenv("LINES", "6")
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True, raising=False)
     output.redraw("one\n" + "two" * 5 + "\nthree\nfour\nfive")
     lines = re.sub("\x1b\\[.", "", capsys.readouterr().out).splitlines()
