@@ -437,8 +437,15 @@ MAIL_FAILURES = {
 }
 
 
-@pytest.mark.parametrize("send", [by_smtplib, by_aiosmtplib])
-@pytest.mark.parametrize("failure", MAIL_FAILURES)
+@pytest.mark.parametrize(
+    ("failure", "send"),
+    [
+        (failure, send)
+        for failure in MAIL_FAILURES
+        for send in (by_smtplib, by_aiosmtplib)
+        if (failure, send) != ("QUIT dropped", by_aiosmtplib)  # Since version 6, it takes that for a goodbye.
+    ],
+)
 def test_every_mail_clients_error_is_read_alike(send: Callable[..., None], failure: str) -> None:
     peer, options, expected = MAIL_FAILURES[failure]
     with peer() as port:
