@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import django
 import pytest
 
 if TYPE_CHECKING:
@@ -87,6 +88,10 @@ def test_it_never_waits_for_its_callers_rows_in_named_sessions(project: Project,
 
 @pytest.mark.parametrize(("database", "option"), [("sqlite", "--parallel=2"), ("postgres", "--shuffle")])
 def test_under_djangos_runner_each_test_has_its_store(project: Project, database: str, option: str) -> None:
+    if django.VERSION < (6,):  # It can't clone an SQLite database for Python's default, the fork server.
+        manage = project.folder / "manage.py"
+        spawn = "import multiprocessing\nmultiprocessing.set_start_method('spawn', force=True)\n"
+        manage.write_text(spawn + manage.read_text(encoding="utf-8"), encoding="utf-8")
     output = project.run("manage.py", "test", "shop.own_tests", option)
     assert "Ran 15 tests" in output
     assert "EffectLogWarning" not in output
