@@ -140,6 +140,8 @@ async def test_a_fail_over_through_threads_is_not_resent_for_its_siblings_error(
         with suppress(ConnectionRefusedError):
             await asyncio.to_thread(send, f"a{number}")
             return
+        # A thread that ends at once can overtake the news of its error. limits.md has that open fault.
+        await asyncio.sleep(0)
         if number == "2":  # Its error ends the attempt. If "b1" hadn't begun by then, "a1" could be sent.
             await first_is_paid.wait()
         await asyncio.to_thread(send, f"b{number}")
