@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import sqlite3
-import threading
 from collections.abc import Iterator
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 import requests
+from support import peers
 from support.snippets import run_snippet
 
 from effectlog import RunFailed, durable_task, effect
@@ -86,10 +86,8 @@ def moved() -> Iterator[str]:
         def do_GET(self) -> None:
             self.do_POST()
 
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+    with peers.in_thread(HTTPServer(("127.0.0.1", 0), Handler)) as server:
         yield f"http://127.0.0.1:{server.server_port}"
-        server.shutdown()
 
 
 def test_only_a_client_that_follows_no_redirect_notices_a_moved_address(moved: str, effect_log) -> None:

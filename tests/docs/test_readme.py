@@ -5,14 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-import threading
 from collections import Counter
 from collections.abc import Iterator
 
 import httpx
 import pytest
 from local_bank import Answer, Bank
-from support import ROOT
+from support import ROOT, peers
 from support.down_provider import provider
 from support.moved_time import MINUTE, MovedTime
 from support.page_outage import Scene, clock, movable_clock, scene
@@ -52,11 +51,9 @@ class MoodyBank(Bank):
 
 @pytest.fixture
 def bank(clock: MovedTime) -> Iterator[MoodyBank]:
-    with MoodyBank(clock) as bank:
-        threading.Thread(target=bank.serve_forever, args=[0.01], daemon=True).start()
+    with peers.in_thread(MoodyBank(clock)) as bank:
         bank.url = f"http://127.0.0.1:{bank.server_port}"
         yield bank
-        bank.shutdown()
 
 
 def finish(scene: Scene) -> None:

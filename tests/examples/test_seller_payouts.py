@@ -23,7 +23,7 @@ from urllib.parse import parse_qs, urlsplit
 import httpx
 import pytest
 from local_bank import Answer, Bank
-from support import ROOT
+from support import ROOT, peers
 from support.mail_server import mail_server, reserved_port
 from support.manual import read_page
 from support.moved_time import DAY, HOUR, MINUTE, MovedTime
@@ -127,9 +127,7 @@ class Shop:
         self.folder, self.stack = folder, stack
         shutil.copy(EXAMPLE, folder)
         self.clock = MovedTime(str(folder / "payouts.db"), folder)
-        self.bank = stack.enter_context(BadBank(self.clock))
-        threading.Thread(target=self.bank.serve_forever, daemon=True).start()
-        stack.callback(self.bank.shutdown)
+        self.bank = stack.enter_context(peers.in_thread(BadBank(self.clock)))
         stack.callback(self.bank.closing.set)
         self.smtp_port = stack.enter_context(reserved_port())
         self.bank_url = f"http://127.0.0.1:{self.bank.server_port}"
